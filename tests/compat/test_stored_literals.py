@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from frontend.evaluation.context import PLAIN_CONTEXT
+from frontend.evaluation.large_values import VALUE_BYTES_MAX
 from frontend.sql.binder.definitions import StoredLiteral
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.system_catalog import registry
@@ -90,6 +91,29 @@ def test_literals_keep_their_values(boreal: Server, oracle: Oracle, kind: str) -
             seen, right = reader.run(use)
             assert len(right.notices) == len(LITERALS)
             assert (seen.error, seen.notices) == (None, right.notices), settings
+
+
+def test_a_literal_with_two_types_keeps_both_values(boreal: Server, oracle: Oracle) -> None:
+    view = "CREATE OR REPLACE VIEW v AS SELECT '2020-01-01 12:00' BETWEEN timestamp '2020-01-01 6:00' AND"
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        session = pair.connect()
+        session.require(f"SET timezone = 'Asia/Tokyo'; {view} date '2020-01-01'")
+        assert [each.rows for each in session.run("TABLE v")] == [["(True,)"]] * 2
+        assert session.boreal.run(f"{view} now()").sqlstate == "0A000"
+
+
+def test_a_definition_with_a_very_long_literal_can_be_used(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        session, text = pair.connect(), "x" * (VALUE_BYTES_MAX + 1)
+        session.require(f"CREATE VIEW v AS SELECT '{text}' AS a")
+        session.require(f"CREATE TABLE t (a text CHECK (a <> '{text}'))")
+        for sql in (
+            "SELECT length(a) FROM v",
+            "INSERT INTO t VALUES ('y') RETURNING a",
+            "SELECT is_insertable_into FROM information_schema.tables WHERE table_name = 'v'",
+        ):
+            seen, right = session.run(sql)
+            assert (seen.error, seen.rows) == (None, right.rows), sql
 
 
 def test_now_is_the_time_of_the_definition(boreal: Server, oracle: Oracle) -> None:

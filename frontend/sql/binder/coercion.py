@@ -214,9 +214,11 @@ def _typed(binding: StatementBinding, expression: logical.Expression, target: in
         except SqlError as error:
             error.position = error.position or expression.position or None
             raise
+        constant = logical.Constant(type=target, value=value, position=expression.position)
         if binding.spelling is not None and not binding.view_depth:
             binding.spelling.literals[expression.position] = (target, value)
-        return logical.Constant(type=target, value=value, position=expression.position)
+            binding.spelling.constants.append(constant)
+        return constant
     if isinstance(expression, logical.ParameterRef):
         if target == oids.INTERVAL and typmod >= 0:
             binding.need_literals()  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod

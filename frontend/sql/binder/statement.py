@@ -105,6 +105,7 @@ class ResolvedShorthand:
         columns: (node, name of the FROM item, referencing query level) for each unqualified column name.
         natural: (join, compared columns) for each NATURAL join.
         literals: (type, value) of each string literal converted to another type, by text position.
+        constants: The results of all those conversions. The operand of BETWEEN or IN can have several.
         functions: The schema of each function outside pg_catalog, by the text position of its call.
         routines: The OID of each user-defined routine, and the type that each argument is converted to (0 for none),
             by the text position of its call.
@@ -123,6 +124,7 @@ class ResolvedShorthand:
     parameters: list[tuple[ast.ColumnReference, list[str]]] = field(default_factory=list)
     inserts: list[tuple[ast.Insert, list[str]]] = field(default_factory=list)
     literals: dict[int, tuple[int, Any]] = field(default_factory=dict)
+    constants: list[logical.Constant] = field(default_factory=list)
     functions: dict[int, str] = field(default_factory=dict)
     routines: dict[int, tuple[int, list[int]]] = field(default_factory=dict)
     stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)

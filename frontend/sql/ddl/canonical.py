@@ -8,6 +8,7 @@ in pg_catalog need no schema; relations in regclass constants are schema-qualifi
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from decimal import Decimal
 from typing import Any
@@ -15,6 +16,7 @@ from typing import Any
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import function_by_oid, is_routine, written_name
 from frontend.builtin.procs import procs_by_name
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import is_key
 from frontend.sql.binder.statement import StatementBinding
@@ -82,7 +84,7 @@ def _as_written(
     """Return the text of the syntax tree, with columns unqualified because the table may be renamed."""
     tree = deepcopy(node)
     constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant) and item.position]
-    normalize_literals(tree, {item.position: (item.type, item.value) for item in constants}, catalog, search_path)
+    normalize_literals(tree, constants, catalog, search_path)
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
     schemas = {item.position: written_name(catalog, function_by_oid(catalog, item.proc_oid))[0] for item in calls}
     qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
@@ -98,7 +100,7 @@ def spell_out(tree: ast.Node, binding: StatementBinding) -> None:
     Column references are qualified, NATURAL joins become USING joins, and literals are normalized.
     """
     assert binding.spelling is not None
-    normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
+    normalize_literals(tree, binding.spelling.constants, binding.catalog, binding.search_path)
     qualify_functions(tree, binding.spelling.functions)
     pin_overloads(tree, binding.spelling.routines, binding.catalog)
     for node, qualifier, query in binding.spelling.columns:
@@ -146,7 +148,7 @@ _NAMED_TYPES = frozenset({oids.REGCLASS, oids.REGCONFIG, oids.REGDICTIONARY})
 
 
 def normalize_literals(
-    tree: ast.Node, values: Mapping[int, tuple[int, Any]], catalog: Catalog, search_path: Sequence[str]
+    tree: ast.Node, constants: Sequence[logical.Constant], catalog: Catalog, search_path: Sequence[str]
 ) -> None:
     """Rewrite literals and type names in place so that they do not depend on settings or the current time.
 
@@ -154,25 +156,45 @@ def normalize_literals(
     get an explicit cast, so that they can be found when an enum label or a sequence is renamed.
 
     Args:
-        values: (type OID, value) of each literal, by its position in the statement text.
+        constants: What the binder has made of the literals.
+
+    Raises:
+        SqlError: 0A000 if a literal was converted to several types, and no such text has all their values.
     """
-    types = Types(catalog)
     _qualify_types(tree, catalog, search_path)
-    typed = {
-        position: kind
-        for position, (kind, value) in values.items()
-        if (is_user_type(kind) or kind in _NAMED_TYPES) and value is not None
-    }
+    values: dict[int, dict[int, Any]] = {}
+    typed = {}
+    for each in constants:
+        if each.value is not None:
+            values.setdefault(each.position, {})[each.type] = each.value
+            if is_user_type(each.type) or each.type in _NAMED_TYPES:
+                typed[each.position] = each.type
     if typed:
-        _write_types(tree, typed, types)
+        _write_types(tree, typed, Types(catalog))
     for node in ast.nodes(tree):
         if written := ast.collation_of(node):
             written[:] = collation_names(catalog, require_collation(catalog, search_path, written).oid)
-        if isinstance(node, ast.Constant) and node.kind == "string":
-            type_oid, value = values.get(node.position, (oids.TEXT, None))
-            if value is not None and has_changing_text(types.element(type_oid) or type_oid):
-                name = _qualified(catalog, value) if type_oid == oids.REGCLASS else None
-                node.value = name or type_by_oid(type_oid).output(value, plain_context(catalog))
+        if isinstance(node, ast.Constant) and node.kind == "string" and node.position in values:
+            node.value = _fixed_text(node, values[node.position], catalog)
+
+
+def _fixed_text(node: ast.Constant, values: Mapping[int, Any], catalog: Catalog) -> str:
+    """Return a text that has the literal's value in each of its types (the keys of `values`), under fixed settings."""
+    types, plain, texts = Types(catalog), plain_context(catalog), set()
+    for oid, value in values.items():
+        if has_changing_text(types.element(oid) or oid):
+            name = _qualified(catalog, value) if oid == oids.REGCLASS else None
+            texts.add(name or type_by_oid(oid).output(value, plain))
+        else:
+            texts.add(node.value)
+    if len(texts) == 1:
+        return texts.pop()
+    for text in sorted(texts) if max(values) < oids.FIRST_USER_OID else ():
+        with suppress(SqlError):  # The text of one type need not be valid for another.
+            if all(type_by_oid(oid).input(text, -1, plain) == value for oid, value in values.items()):
+                return text
+    feature = "a stored literal that is compared with values of different types"
+    raise unsupported(feature, position=node.position, hint="Cast the literal to one type.")
 
 
 def _qualify_types(tree: ast.Node, catalog: Catalog, search_path: Sequence[str]) -> None:

@@ -247,7 +247,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
         columns = {column.number: column.name for column in table.columns}
         text = canonical_text(condition, columns, environment.draft.catalog, node, path)
     else:
-        normalize_literals(tree, spelling.literals, environment.draft.catalog, path)
+        normalize_literals(tree, spelling.constants, environment.draft.catalog, path)
         qualify_functions(tree, spelling.functions)
         pin_overloads(tree, spelling.routines, environment.draft.catalog)
         named = {position for position, (_, column) in spelling.scoped.items() if column is not None}
