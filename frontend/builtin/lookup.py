@@ -7,14 +7,14 @@ OID, because they belong to one version of one catalog.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
-from typing import Literal
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Literal
 
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, Table, View, is_temporary
+from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, Table, UserType, View, is_temporary
 from storage.catalog.references import SEPARATOR, references_of, used_oids, written_text
 from storage.catalog.type_oids import element_of, is_user_type
 
@@ -55,24 +55,44 @@ def searched_schemas(
         yield name, catalog.schema(name)
 
 
-def means_the_same(names: Sequence[str], *places: tuple[Catalog, Sequence[str]]) -> bool:
-    """Check whether a name finds the same objects in each (catalog, search path), and their column names do too."""
-    meanings = set()
-    numbers: dict[tuple[int, str], int] = {}
-    for catalog, path in places:
-        found = [
-            item
-            for _, schema in searched_schemas(catalog, path, names)
-            if schema is not None
-            for name in (names[-1], names[-1].removeprefix("_"))  # It may be an array type.
-            for item in catalog.in_schema(schema.oid, name)
-        ]
-        for item in found:
-            for column in item.columns if isinstance(item, Table | View) else ():
-                if not column.dropped and numbers.setdefault((item.oid, column.name), column.number) != column.number:
-                    return False
-        meanings.add((*[item.oid for item in found], *[proc.oid for proc in functions_named(catalog, path, names)]))
-    return len(meanings) == 1
+def meaning_of(catalog: Catalog, search_path: Sequence[str], names: Sequence[str]) -> list[int]:
+    """Return the OIDs of the functions and user-defined objects of any kind that a name can mean, in search order."""
+    found = [
+        item.oid
+        for _, schema in searched_schemas(catalog, search_path, names)
+        if schema is not None
+        for name in (names[-1], names[-1].removeprefix("_"))  # It may be an array type.
+        for item in catalog.in_schema(schema.oid, name)
+    ]
+    return found + [proc.oid for proc in functions_named(catalog, search_path, names)]
+
+
+def is_redefined(then: Catalog, now: Catalog, oids: Iterable[int]) -> bool:
+    """Check whether a routine could mean something else with the earlier definitions of these relations and types.
+
+    A missing column need not be an error, because its name can also mean a parameter, an outer column or a function.
+    Lost labels, triggers and constraints count too, and so do the types of columns, elements and bounds.
+    """
+    todo, seen = set(oids), {0}
+    while todo := todo - seen:
+        seen.add(oid := todo.pop())
+        old: Any = then.user_type(oid) or then.relation_of_type(oid) or then.objects.get(oid)
+        if not isinstance(old, Table | View | UserType):
+            continue
+        new: Any = now.objects.get(old.oid)
+        if new is None or _columns(old) != _columns(new) or (isinstance(old, Domain) and old != new):
+            return True
+        for part in ("labels", "triggers", "constraints") if old is not new else ():
+            if set(map(repr, getattr(old, part, ()))) - set(map(repr, getattr(new, part, ()))):
+                return True
+        todo.update([column[0] for column in _columns(old)])
+        todo.update([getattr(old, inner, 0) for inner in ("type", "subtype", "range")])
+    return False
+
+
+def _columns(item: Table | View | UserType) -> list[tuple[int, int, str, int]]:
+    columns = item.columns if isinstance(item, Table | View) else getattr(item, "attributes", ())
+    return [(each.type, each.number, each.name, each.collation) for each in columns if not each.dropped]
 
 
 def is_routine(oid: int) -> bool:

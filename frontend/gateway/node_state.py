@@ -475,6 +475,7 @@ class Gateway:
             role,
             is_historical,
             search_path,
+            catalog.version != authority_version and settings.get("search_path"),  # It may name a newer schema.
             settings.get("timezone"),
             settings.get("datestyle"),
             settings.get("intervalstyle"),

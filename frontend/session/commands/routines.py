@@ -27,6 +27,7 @@ from itertools import islice
 from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
+from frontend.builtin.lookup import is_redefined
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
@@ -254,9 +255,12 @@ class SessionRoutines:
     def _compile(self, routine: Routine, site: CallSite) -> Body:
         from frontend.sql.routines.bodies import compile_routine
 
+        context, reached = self.context, (*site.argument_types, site.result_type, site.relation)
+        if context.catalog is not context.authority and is_redefined(context.definitions, context.authority, reached):
+            context.refuse_snapshot(f"A type or table of function {routine.name} has changed since the snapshot.")
         outer, self.is_compiling = self.is_compiling, True
         try:
-            return compile_routine(self.context, routine, site, self.scope())
+            return compile_routine(context, routine, site, self.scope())
         finally:
             self.is_compiling = outer
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 import random
 import sys
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from frontend.access.audit import note
 from frontend.access.memberships import is_superuser
 from frontend.access.privileges import Principal, denied
-from frontend.builtin.lookup import SearchPath, means_the_same
+from frontend.builtin.lookup import SearchPath, is_redefined, meaning_of
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import SHARED_SECONDS
 from frontend.session.state import identity
@@ -401,19 +401,18 @@ class SessionContext:
 
         The body is the current one, and its author relies on the current names. In the snapshot, the name may find a
         table that has been replaced, or one that the caller has put later in the search path.
-
-        Raises:
-            MustRetry: Under READ COMMITTED.
-            SqlError: 40001, or 42501 under AS OF.
         """
         if not (self.routines.depth or self.routines.is_compiling):
             return
-        now = self.authority, tuple(self._resolve_path(self.authority, self.principal))
-        if not means_the_same(names, (self.definitions, tuple(self.search_path)), now):
-            if self.block.must_plan_again:
-                raise MustRetry
-            detail = f'A function uses the name "{".".join(names)}", whose meaning has changed since the snapshot.'
-            raise newer_than_snapshot(self, detail)
+        then, now = self.definitions, self.authority
+        found = meaning_of(then, tuple(self.search_path), names)
+        path = tuple(self._resolve_path(now, self.principal))
+        if found != meaning_of(now, path, names) or is_redefined(then, now, found):
+            self.refuse_snapshot(f'A function uses "{".".join(names)}", which has changed since the snapshot.')
+
+    def refuse_snapshot(self, detail: str) -> NoReturn:
+        """Raise `MustRetry` under READ COMMITTED, 42501 under AS OF, and otherwise 40001."""
+        raise MustRetry if self.block.must_plan_again else newer_than_snapshot(self, detail)
 
     @property
     def is_superuser(self) -> bool:

@@ -227,7 +227,7 @@ def _function_style_cast(
     The call is a cast if the argument is an untyped literal or converts without a cast function. The caller has found
     no function that matches exactly.
     """
-    target = binding.types.lookup(names, binding.search_path)
+    target = binding.types.lookup(names, binding.search_path, is_call=True)
     if target is None or binding.types.is_row(target) or binding.types.fact(target).kind == "p":
         return None
     if argument.type != oids.UNKNOWN:

@@ -32,7 +32,7 @@ def construct(
     Return None if `names` is not such a type or the arguments do not match.
     """
     types = binding.types
-    oid = types.lookup(names, binding.search_path)
+    oid = types.lookup(names, binding.search_path, is_call=True)
     if oid is None or not is_user_type(oid):
         return None
     kind = types.range_type(oid)

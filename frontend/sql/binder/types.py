@@ -305,8 +305,11 @@ class Types:
 
     # ── names ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def lookup(self, names: Sequence[str], search_path: Sequence[str]) -> int | None:
+    def lookup(self, names: Sequence[str], search_path: Sequence[str], *, is_call: bool = False) -> int | None:
         """Return the OID of a type given its possibly qualified name, or None if it does not exist.
+
+        Args:
+            is_call: The name is written as a function's, so it finds a temporary type only if it is qualified.
 
         Raises:
             SqlError: 42501 if `search_path` is a session's, and its role lacks USAGE on the schema that is named.
@@ -317,7 +320,7 @@ class Types:
                 oid = type_oids_by_name().get(name)
                 if oid is not None:
                     return oid
-            if record is not None:
+            if record is not None and not (is_call and len(names) == 1 and record is self._catalog.temporary_schema):
                 found = self._named(record.oid, name)
                 if not found and name.startswith("_"):
                     element = self._named(record.oid, name[1:])

@@ -204,7 +204,7 @@ def _qualify_types(tree: ast.Node, catalog: Catalog, search_path: Sequence[str])
             isinstance(node, ast.FunctionCall)
             and not procs_by_name(node.names[-1])  # The call may be the constructor of a user-defined range type.
         ):
-            oid = types.lookup(node.names, search_path)
+            oid = types.lookup(node.names, search_path, is_call=isinstance(node, ast.FunctionCall))
             is_row = oid is not None and isinstance(node, ast.TypeName) and catalog.relation_of_type(oid) is not None
             if oid is not None and (is_row or is_user_type(oid)):
                 node.names = types.qualified_name(oid)

@@ -23,7 +23,7 @@ from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSourc
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
 from frontend.sql.ddl import names
-from frontend.sql.ddl.canonical import canonical_text, normalize_literals, pin_overloads, qualify_functions
+from frontend.sql.ddl.canonical import canonical_text, spell_out
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.view_text import qualify_expression
 from frontend.sql.deparse.statements import deparse_expression
@@ -209,8 +209,8 @@ def _roles(environment: DdlEnvironment, written: Sequence[ast.RoleName]) -> tupl
 
 def _bind(
     environment: DdlEnvironment, table: Table, node: ast.Expression, search_path: Sequence[str]
-) -> tuple[logical.Expression, list[_Reference], ResolvedShorthand]:
-    """Bind a condition over a table row, and return (bound condition, column references, spelling).
+) -> tuple[logical.Expression, list[_Reference], StatementBinding]:
+    """Bind a condition over a table row, and return (bound condition, column references, binding).
 
     The table's columns use their attribute numbers as column ids.
     """
@@ -232,7 +232,7 @@ def _bind(
     for item in walk_bound(condition):
         if isinstance(item, logical.ColumnRef) and item.position and item.id in binding.provenance:
             references.append(_Reference(item.position, *binding.provenance[item.id]))
-    return condition, references, binding.spelling
+    return condition, references, binding
 
 
 def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | None) -> _Condition:
@@ -241,19 +241,16 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
         return _Condition()
     path = environment.context.search_path
     tree = deepcopy(node)
-    condition, references, spelling = _bind(environment, table, tree, path)
+    condition, references, binding = _bind(environment, table, tree, path)
     relations = frozenset({table.oid})
     if not any(isinstance(item, ast.Select) for item in ast.nodes(node)):
         columns = {column.number: column.name for column in table.columns}
         text = canonical_text(condition, columns, environment.draft.catalog, node, path)
     else:
-        normalize_literals(tree, spelling.constants, environment.draft.catalog, path)
-        qualify_functions(tree, spelling.functions)
-        pin_overloads(tree, spelling.routines, environment.draft.catalog)
-        named = {position for position, (_, column) in spelling.scoped.items() if column is not None}
-        _name_sources(tree, [each for each in references if each.position in named])
+        assert binding.spelling is not None
+        spell_out(tree, binding)
         _omit_own_schema(tree, table, references)
-        relations |= frozenset(qualify_expression(tree, environment, spelling))
+        relations |= frozenset(qualify_expression(tree, environment, binding.spelling))
         text = deparse_expression(tree)
     return _Condition(text, relations, _uses(references, relations))
 
@@ -284,11 +281,3 @@ def _omit_own_schema(tree: ast.Expression, table: Table, references: Sequence[_R
                     hint="Give that item an alias.",
                 )
             del node.names[: node.star - 2]
-
-
-def _name_sources(tree: ast.Expression, references: Sequence[_Reference]) -> None:
-    """Qualify each column with its relation, so a column added to another relation cannot capture the name."""
-    places = {item.position: item.source.alias for item in references}
-    for node in ast.nodes(tree):
-        if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and places.get(node.position):
-            node.names = [places[node.position], *node.names]
