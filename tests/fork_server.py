@@ -32,8 +32,11 @@ _TURNS = cycle(range(3))
 
 
 @cache
-def _fork_server(turn: int, has_sql: bool) -> tuple[socket.socket, subprocess.Popen[bytes]]:
-    """Start a fork server, which exits when this process does, and return the socket for its requests."""
+def _fork_server(turn: int, has_sql: bool, mount_namespace: str) -> tuple[socket.socket, subprocess.Popen[bytes]]:
+    """Start a fork server, which exits when this process does, and return the socket for its requests.
+
+    A test that mounts a disk enters a new mount namespace, which the children of an earlier server would not see.
+    """
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         command = [sys.executable, "-m", __name__, "deploy.cli.main", "deploy.node.server"]
@@ -51,7 +54,7 @@ class ForkedProcess:
     def __init__(
         self, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[bytes], *, has_sql: bool
     ) -> None:
-        requests, _ = _fork_server(next(_TURNS), has_sql)
+        requests, _ = _fork_server(next(_TURNS), has_sql, os.readlink("/proc/thread-self/ns/mnt"))
         self._monitor, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         read, write = os.pipe()
         self.stdout = os.fdopen(read, "rb")

@@ -158,11 +158,12 @@ def test_a_member_with_an_empty_disk(servers: list[Server]) -> None:
             for server in servers[1:]:
                 lose_disk(server, first)
                 if SOAK and number:
-                    killer = threading.Timer(chance.uniform(1, 5), chance.choice((first, server)).kill)
-                    killer.start()
-                    with suppress(RuntimeError):
-                        server.start()
-                    killer.join()
+                    server.launch()
+                    time.sleep(chance.uniform(0.1, 5))
+                    chance.choice((first, server)).kill()
+                    if server.process is not None:
+                        with suppress(RuntimeError):
+                            server.wait_until_ready()
                     for each in (first, server):
                         each.kill()
                         each.start()

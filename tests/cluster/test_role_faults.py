@@ -324,7 +324,9 @@ def cut_power(disk: Disk, *nodes: Server) -> None:
     for node in nodes:  # or they would see I/O errors
         assert node.process is not None
         node.process.send_signal(signal.SIGSTOP)
-        os.waitpid(node.process.pid, os.WUNTRACED)
+        threads = Path(f"/proc/{node.process.pid}/task")
+        while not all("T (stopped)" in each.read_text() for each in threads.glob("*/status")):
+            time.sleep(0.001)
     descriptor = os.open(disk.path, os.O_RDONLY)
     fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
     os.close(descriptor)
