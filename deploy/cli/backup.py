@@ -237,7 +237,10 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
     while not is_last:
         is_last = stopped.wait(seconds)
         try:
-            taker.advance()
+            if is_last:  # The node may have acknowledged commits that are not in its event log yet.
+                taker.advance_to_now()
+            else:
+                taker.advance()
             if taker.base_is_due and not base.is_alive() and time.monotonic() > base_at:
                 base = threading.Thread(target=_take_base, args=(taker,), daemon=True)
                 base.start()

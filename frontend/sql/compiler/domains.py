@@ -34,14 +34,13 @@ class _Compiled(NamedTuple):
 
     Attributes:
         records: Catalog records, outermost domain first. They remain the same objects until a domain is altered.
-        names: Names of the constraints whose results `test` returns, innermost domain first.
-        functions: The pg_proc OIDs of the functions that `test` calls.
+        tests: (name, function) of each CHECK, innermost domain first. A CHECK may rely on those before it.
+        functions: The pg_proc OIDs of the functions that they call.
     """
 
     records: tuple[Domain, ...]
     not_null: bool
-    names: tuple[str, ...]
-    test: Callable[..., tuple[Any, ...]] | None
+    tests: list[tuple[str, Callable[..., tuple[Any, ...]]]]
     functions: set[int]
     dependencies: CatalogDependencies
 
@@ -70,34 +69,23 @@ def value_row(domain: Domain) -> Table:
 
 
 def _compile(records: tuple[Domain, ...], catalog: RecordingCatalog, context: Context) -> _Compiled:
-    checks = [(record, constraint) for record in reversed(records) for constraint in record.constraints]
-    test = None
+    tests = []
     functions: set[int] = set()
-    if checks:
-        bound = [
-            bind_expression(
-                stored_expression(catalog, constraint.expression or ""),
-                catalog,
-                STORED_PATH,
-                context,
-                "CHECK",
-                table=value_row(record),
-            )
-            for record, constraint in checks
-        ]
-        functions = {oid for one in bound for oid in one.functions}
-        # Each call passes its own context.
-        test = row_values(value_row(records[0]), [one.expression for one in bound], PLAIN_CONTEXT)
-    names = tuple([constraint.name for _, constraint in checks])
-    return _Compiled(records, any(record.not_null for record in records), names, test, functions, catalog.dependencies)
+    for record in reversed(records):
+        for constraint in record.constraints:
+            node = stored_expression(catalog, constraint.expression or "")
+            bound = bind_expression(node, catalog, STORED_PATH, context, "CHECK", table=value_row(record))
+            functions.update(bound.functions)
+            # Each call passes its own context.
+            tests.append((constraint.name, row_values(value_row(records[0]), [bound.expression], PLAIN_CONTEXT)))
+    return _Compiled(records, any(record.not_null for record in records), tests, functions, catalog.dependencies)
 
 
 def constraint_test(domain: Domain, constraint: Constraint, context: Context) -> Callable[[Any], bool]:
     """Compile one CHECK into a test of a value. Raise 42501 if the current role may not call its functions."""
     compiled = _compile((replace(domain, constraints=(constraint,)),), RecordingCatalog(context.catalog), context)
     check_functions(context, compiled.functions)
-    test = compiled.test
-    assert test is not None
+    ((_, test),) = compiled.tests
     return lambda value: False not in test((value,), context)
 
 
@@ -128,12 +116,12 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
         refused = partial(SqlError, "23502", f"domain {Types(catalog).name(oid)} does not allow null values")
     else:
         try:
-            if found.test is None or False not in (results := found.test((value,), context)):
-                return value
+            name = next((name for name, test in found.tests if False in test((value,), context)), None)
         except SqlError as error:
             error.is_from_check = True
             raise
-        name = found.names[results.index(False)]
+        if name is None:
+            return value
         message = f'value for domain {Types(catalog).name(oid)} violates check constraint "{name}"'
         refused = partial(SqlError, "23514", message, constraint=name)
     record = found.records[0]
