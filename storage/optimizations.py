@@ -35,7 +35,7 @@ class Switches:
             side.
         outer_join_reduction: an outer join becomes an inner one. A condition above it rejects its null-extended rows.
         implied_conditions: `x = 5` and the join condition `x = y` give `y = 5`. Plain equalities; the join does not
-            preserve the side of `y`, and its condition cannot tell equal values apart (1.0 and 1.00).
+            preserve the side of `y`, and its condition cannot fail on `x` or tell equal values apart (1.0 and 1.00).
         or_side_conditions: an OR over both sides of a join also filters each side. Every arm restricts that side, which
             the join does not preserve.
         transitive_equalities: `a = b AND b = c` gives `a = c`. Columns of one type in inner joins.

@@ -289,9 +289,10 @@ def test_leader_of_three(new_node: NewNode, tmp_path: Path) -> None:
             load.write(connection)
             return "stopped following" in status_of(leader).waiting_for
 
-        wait_for(has_paused, leader)
-        for _ in range(20):
-            load.write(connection)
+        for _ in range(2):  # It can resume once, on the space of the ballast file that it deletes.
+            wait_for(has_paused, leader)
+            for _ in range(20):
+                load.write(connection)
     assert not status_of(leader).leader
     assert status_of(leader).journal_position < status_of(second).journal_position
     assert status_of(second).ready

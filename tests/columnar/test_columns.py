@@ -291,6 +291,12 @@ def test_the_work_of_duckdb_is_metered(session: Session) -> None:
     assert estimate["Read"] > explained(SUM)["Statement DPU Estimate"]["Read"]
 
 
+def test_the_work_of_duckdb_is_metered_in_a_forked_worker() -> None:
+    with Server(slice_ms_max="0", analytics_bytes_max="0") as server, closing(Session(server.dsn)) as session:
+        session.execute("create table t as select i id, 1 n from generate_series(1, 1000) i")
+        test_the_work_of_duckdb_is_metered(session)
+
+
 @soak
 def test_the_cpu_time_of_a_statement_continues_in_a_forked_worker(session: Session) -> None:
     """Columns are built when queries have used enough CPU time, most of it in forked workers."""

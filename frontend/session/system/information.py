@@ -242,7 +242,9 @@ class SessionInformation:
     def ask_columns(self, request: Any) -> Generator[float, None, Any]:
         """Return the answer of the node's `ColumnStore` to a request."""
         if (worker_side := self._client.replies.worker_side) is not None:
-            return worker_side.ask("wait", "ask_columns", request)
+            answer = worker_side.ask("wait", "ask_columns", request)
+            self._client.meter.seconds += answer.cpu_seconds  # for EXPLAIN; the node has charged its own meter
+            return answer
         return (yield from self._client.gateway.columns.serve(request, self._client.tasks))
 
     @_in_node

@@ -568,7 +568,9 @@ def _implied(
             used = references(condition)
             if used & values.keys() and used & other and used <= other | values.keys():
                 implied = walk.substitute(condition, values)
-                if implied not in known and not separates_equal_values(condition, values):
+                # An operand that can fail must not be computed for a value that no row has.
+                is_safe = all(is_leakproof(each) for each in condition.arguments if references(each) & values.keys())
+                if is_safe and implied not in known and not separates_equal_values(condition, values):
                     found.append(implied)
     return found
 
