@@ -82,7 +82,7 @@ class TableSnapshot:
             rows += [(key, relation.decode(value)) for key, value in pairs]
             size_bytes += sum([len(value) + defaults_bytes for _, value in pairs])
             count *= 2
-            if time.monotonic() - began > STEP_SECONDS:
+            if count > 8 and time.monotonic() - began > STEP_SECONDS:  # Even a busy node sends a few rows together.
                 break
         if view.horizon > self._commit_ts:
             raise HistoryRemoved(view.horizon)
