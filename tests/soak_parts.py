@@ -69,7 +69,7 @@ def run(part: Part) -> bool:
         f"--{'deselect' if '::' in path else 'ignore'}={path}" for path in sorted(named) if path.startswith(inside)
     ]
     command = [sys.executable, "-m", "pytest", f"-n{part.workers}", "--dist=loadgroup", "-rfEs", *others, *part.paths]
-    command.append("--timeout=900")  # The default suits the small sizes of `make test`.
+    command += ["--instafail", "--timeout=900"]  # The default timeout suits the small sizes of `make test`.
     variables = {"SCALE_OUT" if part.through_gateways else "BOREAL_SOAK": "1", "SOAK_SHARE": part.share}
     return not subprocess.run(command, env={**os.environ, **variables}, check=False).returncode
 
