@@ -219,8 +219,8 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
     """Back up new events every `seconds` until SIGTERM or SIGINT arrives, and then once more.
 
     Errors from the target or the node may be transient and are retried, except for a mismatch of history or encryption
-    keys. Base snapshots are slow, so they run in a daemon thread that does not delay the events and ends with the
-    process.
+    keys, and in the last round. Base snapshots are slow, so they run in a daemon thread that does not delay the events
+    and ends with the process.
     """
     import sdnotify
 
@@ -248,6 +248,8 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
         except (OtherHistory, OtherRecipients):
             raise
         except (BackupError, OSError) as error:
+            if is_last:
+                raise
             if not is_failing:
                 logger.error("the backup is falling behind: %s", explain(error))
             is_failing = True

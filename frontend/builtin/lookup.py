@@ -90,9 +90,9 @@ def is_redefined(then: Catalog, now: Catalog, oids: Iterable[int]) -> bool:
     return False
 
 
-def _columns(item: Table | View | UserType) -> list[tuple[int, int, str, int]]:
+def _columns(item: Table | View | UserType) -> list[tuple[int, int, int, str, int]]:
     columns = item.columns if isinstance(item, Table | View) else getattr(item, "attributes", ())
-    return [(each.type, each.number, each.name, each.collation) for each in columns if not each.dropped]
+    return [(each.type, each.typmod, each.number, each.name, each.collation) for each in columns if not each.dropped]
 
 
 def is_routine(oid: int) -> bool:

@@ -43,7 +43,7 @@ from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
-from frontend.sql.plan.required_privileges import require_definer
+from frontend.sql.plan.required_privileges import require_definer, spans_migration
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
@@ -274,6 +274,8 @@ class SessionRoutines:
             if not (self.tasks.is_running_here or self.tasks.is_attempting):
                 raise MustRetry  # Nothing here could undo its settings if it stopped halfway.
             require_definer(context, routine)
+            if spans_migration(context, routine):
+                context.refuse_snapshot(f"Function {routine.name} is SECURITY DEFINER, and the schema has changed.")
             stack.enter_context(context.acting_as(routine.owner))
         stack.enter_context(context.overridden(routine.settings))
 

@@ -79,7 +79,7 @@ class Sampler:
                     if len(values) % _ROWS_PER_STEP == 0:
                         yield
             except (SqlError, ValueTooLarge):
-                continue  # a partial index's predicate may exclude the rows for which its expression fails
+                continue  # The expression needs a session, or its values are too large.
             expressions[expression.name] = analyzed_column(expression.column, values, self.rows)
         return Analysis(self.rows, columns, expressions)
 
@@ -88,7 +88,8 @@ class Sampler:
         if catalog is None:
             return
         for index in catalog.indexes_of(table):
-            bound = bound_parts(table, index, catalog) if index.is_ordered else None
+            # The expression of a partial or invalid index may never end on some rows.
+            bound = bound_parts(table, index, catalog) if index.is_ordered and index.valid and not index.predicate else None
             for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
                 if part.expression is not None:
                     yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))

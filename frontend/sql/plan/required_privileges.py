@@ -16,6 +16,7 @@ even when nested in a view without that option.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.access.acl import HISTORY
@@ -36,7 +37,16 @@ from frontend.evaluation.context import Context, is_plain
 from frontend.settings import read_only
 from frontend.settings.settings import STATEMENT_AUTHOR
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Routine, Sequence, Table, View
+from storage.catalog.objects import (
+    READ_ALL_DATA_ROLE_OID,
+    CatalogObject,
+    Database,
+    Role,
+    Routine,
+    Sequence,
+    Table,
+    View,
+)
 from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
@@ -241,8 +251,12 @@ def history_denial(
     """
     if asking.is_superuser or (not snapshot.is_historical and snapshot.catalog.version == asking.catalog.version):
         return None
-    may_read = _may_read_past if snapshot.is_historical else _may_read_superseded
-    for one in sorted(required, key=lambda one: one.depth):
+    required = sorted(required, key=lambda one: one.depth)
+    may_read: Callable[[Principal, RequiredPrivileges, Snapshot], bool] = _may_read_past
+    if not snapshot.is_historical:
+        below_view = any(one.acting_role is not None and _is_superseded(asking, one, snapshot) for one in required)
+        may_read = partial(_may_read_superseded, below_view=below_view)
+    for one in required:
         principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
         if not principal.is_superuser and not may_read(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
@@ -272,6 +286,35 @@ def require_definer(context: Context, routine: Routine) -> None:
         return
     if routine.oid not in now.objects or (context.reads_history and not principal.reads_all_history):
         raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
+
+
+def spans_migration(context: Context, definer: Routine) -> bool:
+    """Check whether a call of a SECURITY DEFINER routine could combine newer code or grants with superseded objects.
+
+    The call is safe if the role could have run the same code at the snapshot, or if nothing but code has changed.
+    The check is coarse on purpose, because a body can reach objects in more ways than by their names.
+    """
+    then, principal = context.catalog, context.principal
+    if then is principal.catalog or principal.owns(definer) or context.reads_history:
+        return False
+    (old_code, old_rest), (code, rest) = then.derived(_code_and_rest), principal.catalog.derived(_code_and_rest)
+    if old_rest.items() <= rest.items():
+        return False
+    earlier = earlier_principal(principal, then)
+    return not (
+        earlier is not None
+        and definer.oid in old_code
+        and old_code.items() <= code.items()
+        and principal.function_privileges(definer.oid) <= earlier.function_privileges(definer.oid)
+        and principal.schema_privileges(definer.schema) <= earlier.schema_privileges(definer.schema)
+    )
+
+
+def _code_and_rest(catalog: Catalog) -> tuple[dict[int, CatalogObject], dict[int, CatalogObject]]:
+    """Return the routines and views, of which the current definitions apply, and the objects that a snapshot keeps."""
+    code = {oid: item for oid, item in catalog.objects.items() if isinstance(item, Routine | View)}
+    current = Routine | View | Role | Database
+    return code, {oid: item for oid, item in catalog.objects.items() if not isinstance(item, current)}
 
 
 def _may_read_past(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
@@ -324,20 +367,36 @@ def _has_moved_away(principal: Principal, one: RequiredPrivileges) -> bool:
     return one.acting_role is None and now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
 
 
-def _may_read_superseded(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
+def _may_read_superseded(
+    principal: Principal, one: RequiredPrivileges, snapshot: Snapshot, *, below_view: bool
+) -> bool:
     """Check whether a role may read a relation that may have been redefined after the snapshot.
 
     A privilege granted after the snapshot must not expose a definition that was replaced before the grant.
+
+    Args:
+        below_view: The statement reads a superseded table as the owner of a view.
     """
     then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
     if _has_moved_away(principal, one):
         return False
-    if not (isinstance(then, Table) and isinstance(now, Table)):
+    if not (isinstance(then, Table | View) and isinstance(now, Table | View)):
         return True
-    is_superseded = (
+    is_view = isinstance(then, View)
+    if not (below_view if is_view else _is_superseded(principal, one, snapshot)):
+        return True
+    is_replaced = is_view and then.version != now.version  # The snapshot has only a view's current query and ACL.
+    return HISTORY in principal.relation_privileges(now) or (not is_replaced and _was_granted(principal, one, snapshot))
+
+
+def _is_superseded(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
+    """Check whether a statement reads rows or columns of a table that DDL has removed since the snapshot."""
+    then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
+    if not (isinstance(then, Table) and isinstance(now, Table)):
+        return False
+    return (
         then.storage != now.storage or _reads_dropped_column(one, now) or _has_lost_partition(principal, then, snapshot)
     )
-    return not is_superseded or HISTORY in principal.relation_privileges(now) or _was_granted(principal, one, snapshot)
 
 
 def _has_lost_partition(principal: Principal, then: Table, snapshot: Snapshot) -> bool:
@@ -359,7 +418,7 @@ def _was_granted(principal: Principal, one: RequiredPrivileges, snapshot: Snapsh
         return False
     if (
         one.acting_role is None
-        and isinstance(relation, Table)
+        and isinstance(relation, Table | View)
         and "U" not in earlier.schema_privileges(relation.schema)
     ):
         return False

@@ -24,14 +24,17 @@ CREATE FUNCTION is_listed(x int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT x I
 CREATE FUNCTION is_known(x int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT x IN (TABLE public.everyone)';
 CREATE FUNCTION secrets() RETURNS SETOF text SECURITY DEFINER LANGUAGE sql AS 'SELECT secret FROM t';
 CREATE VIEW v AS SELECT secret FROM t WHERE ok(owner); CREATE VIEW above AS TABLE v;
-GRANT sec_group TO sec_reader; GRANT SELECT ON everyone, few, listed TO PUBLIC"""
+CREATE TYPE state AS ENUM ('open', 'closed'); CREATE TABLE gate AS SELECT 'open'::state state, true yes, false no;
+CREATE FUNCTION is_open(later bool) RETURNS bool STABLE LANGUAGE sql
+  AS $$SELECT state = 'open' AND yes AND later FROM public.gate$$;
+GRANT sec_group TO sec_reader; GRANT SELECT ON everyone, few, listed, gate TO PUBLIC"""
 _READS = {
     "t": "SELECT secret FROM t", "v": "SELECT secret FROM v", "above": "SELECT secret FROM above",
     "secrets": "SELECT secrets FROM secrets()",
 }  # fmt: skip
 _CONDITIONS = (
     "true", "ok(owner)", "outer_ok(owner)", "decoy = current_user", "id IN (TABLE everyone)", "id IN (TABLE listed)",
-    "is_listed(id)", "pg_has_role('sec_group', 'member')", "owner = current_user", "is_known(id)",
+    "is_listed(id)", "pg_has_role('sec_group', 'member')", "owner = current_user", "is_known(id)", "is_open(true)",
 )  # fmt: skip
 _SWAP = "ALTER {0} {1} RENAME TO swapped; ALTER {0} {2} RENAME TO {1}; ALTER {0} swapped RENAME TO {2}"
 _CHANGES = (
@@ -47,6 +50,10 @@ _CHANGES = (
     _SWAP.format("FUNCTION", "ok", "strict_ok"),
     _SWAP.format("TABLE", "everyone", "few"),
     "ALTER TABLE t RENAME owner TO x; ALTER TABLE t RENAME decoy TO owner; ALTER TABLE t RENAME x TO decoy",
+    "ALTER TABLE gate ADD IF NOT EXISTS later bool DEFAULT false",
+    "ALTER TABLE gate RENAME yes TO x; ALTER TABLE gate RENAME no TO yes; ALTER TABLE gate RENAME x TO no",
+    "ALTER TYPE state RENAME VALUE 'open' TO 'x'; ALTER TYPE state RENAME VALUE 'closed' TO 'open';"
+    "ALTER TYPE state RENAME VALUE 'x' TO 'closed'",
     "CREATE OR REPLACE VIEW listed AS SELECT id FROM everyone WHERE id < 3",
     "CREATE OR REPLACE VIEW v AS SELECT secret FROM t WHERE id < 3",
     "ALTER VIEW v SET (security_invoker)",
@@ -67,7 +74,7 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
     done += [f"GRANT SELECT ON {name} TO {rng.choice(['sec_reader', 'sec_group'])}" for name in ("t", "v", "above")]
     admin.require("; ".join([_SCHEMA, *done]))
     # HISTORY on a view or function would grant its former definitions.
-    assert admin.boreal.run("GRANT HISTORY ON t, everyone, few TO sec_reader").error is None
+    assert admin.boreal.run("GRANT HISTORY ON t, everyone, few, gate TO sec_reader").error is None
     held = []
     for _ in range(6):
         session = pair.connect("sec_reader").boreal
