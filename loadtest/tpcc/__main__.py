@@ -112,6 +112,8 @@ def measure(target: Target, kind: str, clients: int, seconds: int) -> Run:
     entries = json.loads(done.stdout) if done.stdout.startswith("[") else []
     transactions = [entry for entry in entries if entry["method"] == "SQL"]
     if not transactions:
+        if not done.returncode and seconds < 30:  # A busy machine can spend a short round on connecting.
+            return measure(target, kind, clients, seconds * 2)
         raise RuntimeError(f"Locust had no transactions on {target.name}:\n{done.stdout}{done.stderr[-4000:]}")
     if failed := sum(entry["num_failures"] for entry in transactions):
         print(f"{target.name}: {done.stderr[-2000:]}", file=sys.stderr)

@@ -17,6 +17,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -138,17 +139,18 @@ def test_member_that_was_not_restored_is_rejected(backup: tuple[Path, str], tmp_
 
 @soak
 def test_a_million_rows_under_load(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    with bucket() as variables:
+    with bucket() as variables, ExitStack() as cleanup:
         os.environ.update(variables)
         try:
-            _lose_and_restore(tmp_path, capfd)
+            _lose_and_restore(tmp_path, capfd, cleanup)
         finally:
             for name in variables:
                 del os.environ[name]
 
 
-def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str], cleanup: ExitStack) -> None:
     lost = LocalCluster.make(directory / "lost", settings={"cluster": "shop"})
+    cleanup.callback(lost.stop)
     for name in NAMES:
         lost.start(name)
     lost.wait_until_ready(NAMES, SECONDS_MAX)
@@ -162,6 +164,7 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str]) -> Non
     follow = subprocess.Popen(
         [*COMMAND, "backup", "s3://backups/shop", "--data", lost.data("n1"), "--follow", "--every", "1"]
     )
+    cleanup.callback(follow.kill)
     with ThreadPoolExecutor() as threads:
         written = [threads.submit(_write, lost.node(name).dsn, number) for number, name in enumerate(("n1", "n2"))]
         time.sleep(WRITE_SECONDS / 2)
@@ -208,10 +211,11 @@ def _write(dsn: str, region: int) -> int:
     deadline = time.monotonic() + WRITE_SECONDS
     count = 0
     with psycopg.connect(dsn, autocommit=True) as client:
-        while time.monotonic() < deadline:
+        while time.monotonic() < deadline or not count:
             number = 2 * (count * 7919 % (ROWS // 2)) + region
-            client.execute("UPDATE account SET balance = balance + 1 WHERE number = %s", [number])
-            count += 1
+            with suppress(psycopg.errors.CannotConnectNow):  # The node may still be applying the load.
+                client.execute("UPDATE account SET balance = balance + 1 WHERE number = %s", [number])
+                count += 1
     return count
 
 

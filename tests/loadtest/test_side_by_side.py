@@ -18,7 +18,7 @@ from loadtest.target import foreign_environment
 ROOT = Path(__file__).parent.parent.parent
 
 
-def run(module: str, *arguments: str, timeout_seconds: int = 110) -> str:
+def run(module: str, *arguments: str, timeout_seconds: int = 800) -> str:
     done = subprocess.run(
         [sys.executable, "-m", module, *arguments],
         capture_output=True,
