@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-SOAK = os.environ.get("BOREAL_SOAK") == "1"
+SOAK = os.environ.get("TEST_SOAK") == "1"
 
-soak = pytest.mark.skipif(not SOAK, reason="BOREAL_SOAK=1 runs it")
+soak = pytest.mark.skipif(not SOAK, reason="TEST_SOAK=1 runs it")
 
 SCALE_OUT = bool(os.environ.get("SCALE_OUT"))
 

@@ -19,7 +19,7 @@ class Part(NamedTuple):
         paths: Folders, files or tests. Those that another part names more exactly are left to that part.
         workers: The number of pytest-xdist workers; 0 for tests that need the whole machine.
         share: "2/3" keeps the second of every three tests.
-        through_gateways: Run with `SCALE_OUT=1` instead of `BOREAL_SOAK=1`.
+        through_gateways: Run with `SCALE_OUT=1` instead of `TEST_SOAK=1`.
     """
 
     paths: tuple[str, ...]
@@ -57,6 +57,7 @@ PARTS = {
     "scale-out-seeds": Part(("tests/simulation/test_scale_out.py",)),
     "gateways-compat": Part(("tests/compat", "tests/metamorphic"), through_gateways=True),
     "gateways-frontend": Part(("tests/frontend",), through_gateways=True),
+    "hosts-deploy": Part(_files("hosts", "deploy"), 0),
     "hosts": Part(("tests/hosts",), 0),
 }
 
@@ -70,7 +71,7 @@ def run(part: Part) -> bool:
     ]
     command = [sys.executable, "-m", "pytest", f"-n{part.workers}", "--dist=loadgroup", "-rfEs", *others, *part.paths]
     command += ["--instafail", "--timeout=900"]  # The default timeout suits the small sizes of `make test`.
-    variables = {"SCALE_OUT" if part.through_gateways else "BOREAL_SOAK": "1", "SOAK_SHARE": part.share}
+    variables = {"SCALE_OUT" if part.through_gateways else "TEST_SOAK": "1", "SOAK_SHARE": part.share}
     return not subprocess.run(command, env={**os.environ, **variables}, check=False).returncode
 
 

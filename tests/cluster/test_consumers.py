@@ -35,7 +35,7 @@ from tests.oracle import client
 from tests.soak import SCALE_OUT, soak
 from tests.stopwatch import stopwatch
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 SECONDS = 20 if SOAK else 3
 KILLS = 20 if SOAK else 2
 

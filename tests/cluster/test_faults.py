@@ -37,7 +37,7 @@ from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.server import Server
 from tests.soak import soak
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 ROWS = 2000
 SOCKETS = shutil.ignore_patterns(".s.PGSQL.*")
 """Socket files left by a killed node, which cannot be copied."""

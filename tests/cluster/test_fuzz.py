@@ -6,7 +6,7 @@ its response read to the end. Meanwhile, other sessions run queries with known r
 the process must be the same one, all fuzzing sessions must be gone, memory use must not have grown, and the log must
 contain no traceback.
 
-Each listener is fuzzed for five seconds in `make test`, and for sixty with BOREAL_SOAK. The seed is printed; set
+Each listener is fuzzed for five seconds in `make test`, and for sixty with TEST_SOAK. The seed is printed; set
 FUZZ_SEED to repeat a run.
 """
 
@@ -27,7 +27,7 @@ import pytest
 
 from tests.server import Server
 
-SECONDS = 60.0 if os.environ.get("BOREAL_SOAK") else 5.0
+SECONDS = 60.0 if os.environ.get("TEST_SOAK") else 5.0
 ANSWER_SECONDS_MAX = 2.0
 GROWTH_BYTES_MAX = 24 << 20
 REPLY_SECONDS_MAX = 5.0

@@ -27,7 +27,7 @@ import pytest
 from tests.server import Server, slowness
 
 CLIENTS = 16
-KILLS = 20 if os.environ.get("BOREAL_SOAK") else 2
+KILLS = 20 if os.environ.get("TEST_SOAK") else 2
 ACCOUNTS = 1000
 READY_SECONDS_MAX = 3.0
 

@@ -3,7 +3,7 @@
 Method: two full nodes and a witness run as real processes and retain only the last few seconds of history. While a
 client writes, one member after another loses its disk, is removed and is added again. No journal reaches back far
 enough, so the member receives a base snapshot. At the end all nodes must have the rows that were written, and `boreal
-verify` must pass on their data directories. With `BOREAL_SOAK=1` this repeats for many rounds, and the joining member
+verify` must pass on their data directories. With `TEST_SOAK=1` this repeats for many rounds, and the joining member
 or its source is killed during the transfer.
 """
 
@@ -29,7 +29,7 @@ from deploy.data.retention import LENT_SECONDS
 from loadtest.target import free_port
 from tests.server import Server
 
-SOAK = os.environ.get("BOREAL_SOAK") == "1"
+SOAK = os.environ.get("TEST_SOAK") == "1"
 ROUNDS = 12 if SOAK else 1
 SECONDS_MAX = LENT_SECONDS + 120
 """A member that has lent its base snapshot removes no events for `LENT_SECONDS`."""

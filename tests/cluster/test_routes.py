@@ -35,7 +35,7 @@ def test_every_documented_function_exists() -> None:
             found = getattr(found, name)
 
 
-@pytest.mark.skipif("BOREAL_SOAK" not in os.environ, reason="make soak")
+@pytest.mark.skipif("TEST_SOAK" not in os.environ, reason="make soak")
 def test_code_path_outside_the_journal_matches_the_document() -> None:
     def outside(text: str) -> list[tuple[str, str]]:
         return [call for call in shown(text) if call[0].startswith(("frontend", "storage"))]

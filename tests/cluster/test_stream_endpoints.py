@@ -28,7 +28,7 @@ from loadtest.target import free_port
 from tests.frontend.wire.serving import make_certificate, startup_packet
 from tests.server import Server
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 CROWD = 3000 if SOAK else 700
 DESCRIPTORS = 1024 if SOAK else 512
 LOGIN_SECONDS_MAX = 20

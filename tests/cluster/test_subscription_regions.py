@@ -4,7 +4,7 @@ Goal: at the end, the subscriber's tables equal the cluster's.
 
 Method: clients write in both full regions. The subscriber's connection string lists both nodes, and each connection
 picks one at random. The test repeatedly kills either node, the subscriber and the replication connection. It runs only
-in `make soak` (BOREAL_SOAK=1).
+in `make soak` (TEST_SOAK=1).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from deploy.sandbox.local_cluster import LocalCluster
 from tests.oracle import Oracle
 from tests.stopwatch import stopwatch
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 ROUNDS = 30
 ROWS = 100
 SETTINGS = {"timezone": "UTC", "lc_messages": "C", "wal_retrieve_retry_interval": "200ms"}

@@ -260,7 +260,7 @@ def test_advisory_locks_are_cluster_wide(cluster: LocalCluster) -> None:
         eventually(lambda: not value(one, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"))
 
 
-@pytest.mark.skipif("BOREAL_SOAK" not in os.environ, reason="waits until a node is believed to be gone")
+@pytest.mark.skipif("TEST_SOAK" not in os.environ, reason="waits until a node is believed to be gone")
 @pytest.mark.parametrize("fate", ["killed", "cut off", "paused"])
 def test_a_region_that_is_gone_loses_its_locks(cluster: LocalCluster, fate: str) -> None:
     first, second = full_nodes(cluster)

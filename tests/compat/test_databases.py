@@ -319,7 +319,7 @@ def test_scenario_matches_postgresql(both: tuple[Sessions, Sessions], name: str)
 
 # ── random scenarios ──────────────────────────────────────────────────────────────────────────────────────────────
 
-SEEDS = range(200 if "BOREAL_SOAK" in os.environ else 4)
+SEEDS = range(200 if "TEST_SOAK" in os.environ else 4)
 STEPS = 120
 DATABASES = ("db1", "db2", "postgres")
 

@@ -5,7 +5,7 @@ on plain tables, on indexed tables, through views, over its own uncommitted writ
 EXPLAIN ANALYZE, and with ten other sets of literals. DML runs on both servers, and all rows are compared after each
 transaction. `comparison.EXPLAINED` lists the allowed differences with their reasons.
 
-Set GENERATED_SEED to reproduce a failure. With BOREAL_SOAK, the test runs 100,000 statements.
+Set GENERATED_SEED to reproduce a failure. With TEST_SOAK, the test runs 100,000 statements.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.compat.generated.comparison import Run
 from tests.oracle import Oracle
 from tests.server import Server
 
-SOAK = os.environ.get("BOREAL_SOAK") == "1"
+SOAK = os.environ.get("TEST_SOAK") == "1"
 SEED = int(os.environ.get("GENERATED_SEED", "1"))
 SEEDS = range(SEED, SEED + (9 if SOAK else 1))
 QUERIES = 450 if SOAK else 15

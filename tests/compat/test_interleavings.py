@@ -5,7 +5,7 @@ transcript records in session order the results of the statements that finished 
 Blocking is detected with pg_blocking_pids, so the tests do not depend on timing.
 
 Further cases are generated at random. Steps run on PostgreSQL one at a time, each in a session that is not blocked.
-Boreal must then give the same transcript and end with the same table contents. `BOREAL_SOAK=1` generates several
+Boreal must then give the same transcript and end with the same table contents. `TEST_SOAK=1` generates several
 thousand cases.
 """
 
@@ -232,7 +232,7 @@ def test_lock_waiters_are_served_in_fifo_order(boreal: Server) -> None:
 
 # ── random interleavings ──────────────────────────────────────────────────────────────────────────────────────────
 
-_SEEDS = range(3000) if os.environ.get("BOREAL_SOAK") else (*range(6), 421)  # 421 needs `_with_retry`.
+_SEEDS = range(3000) if os.environ.get("TEST_SOAK") else (*range(6), 421)  # 421 needs `_with_retry`.
 
 _STATEMENTS = """
 UPDATE t SET v = v + 1 WHERE id = {a} RETURNING v

@@ -17,7 +17,7 @@ from loadtest.compare import TOTALS
 from tests.oracle import client
 from tests.server import Server
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 SCALE = 10 if SOAK else 1
 SECONDS = 5 if SOAK else 1
 

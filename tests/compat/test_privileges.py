@@ -1,7 +1,7 @@
 """Privileges: Boreal denies exactly what PostgreSQL denies, with the same error messages.
 
 Method: a matrix of statements × privileges × roles (`tests.compat.privilege_matrix`). `make test` runs a few thousand
-cells, and BOREAL_SOAK=1 runs all 13,000. A test fails if a statement type is missing from the matrix, so that a new
+cells, and TEST_SOAK=1 runs all 13,000. A test fails if a statement type is missing from the matrix, so that a new
 statement cannot skip its privilege check unnoticed.
 """
 
@@ -25,7 +25,7 @@ from tests.server import Server
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
-SHARE = 1 if os.environ.get("BOREAL_SOAK") else 20
+SHARE = 1 if os.environ.get("TEST_SOAK") else 20
 """Sampling interval: each case with grants runs every n-th statement, at a different offset than the last case."""
 
 MISSING = {

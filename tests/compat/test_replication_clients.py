@@ -202,7 +202,7 @@ def values_of_transactions(boreal: Server, count: int) -> list[int]:
 # ── Node.js ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="installs packages with npm")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="installs packages with npm")
 def test_nodejs_client(boreal: Server, followed: psycopg.Connection[Any], tmp_path: Path) -> None:
     """The npm package pg-logical-replication streams from a slot that was created with SQL."""
     subprocess.run(["npm", "install", "--silent", "pg-logical-replication@2.5"], cwd=tmp_path, check=True)

@@ -236,7 +236,7 @@ def test_stream_enforces_the_session_privileges(boreal: Server, setup: Connectio
 
 
 @pytest.mark.skipif(
-    not os.environ.get("BOREAL_SOAK"), reason="tests/cluster/test_consumers.py has two kills in every run"
+    not os.environ.get("TEST_SOAK"), reason="tests/cluster/test_consumers.py has two kills in every run"
 )
 def test_node_shutdown_and_crash() -> None:
     """A streaming client receives an error when the node drains.

@@ -25,7 +25,7 @@ from tests.server import Server
 from tests.soak import soak
 from tests.stopwatch import stopwatch
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 EQUAL_SECONDS_MAX = 60.0
 
 SETTINGS = {"fsync": "off", "timezone": "UTC", "lc_messages": "C", "wal_retrieve_retry_interval": "200ms"}

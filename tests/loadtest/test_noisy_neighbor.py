@@ -1,6 +1,6 @@
 """Goal: the noisy-neighbor benchmark measures what it claims, and its expected results match PostgreSQL's.
 
-Method: test its components separately against a real node. With BOREAL_SOAK=1, also check all expected results against
+Method: test its components separately against a real node. With TEST_SOAK=1, also check all expected results against
 PostgreSQL and do a short run.
 """
 
@@ -20,7 +20,7 @@ from tests.loadtest.test_side_by_side import run
 from tests.server import Server
 
 pytestmark = pytest.mark.xdist_group("side_by_side")
-soak = pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
+soak = pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
 
 
 def test_more_than_fifty_statements_with_unique_names() -> None:

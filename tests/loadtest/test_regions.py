@@ -1,6 +1,6 @@
 """Goal: the multi-region benchmarks run, perform their checks and print their results. Speed is not tested.
 
-Method: test the helpers directly. With BOREAL_SOAK=1, also run each benchmark briefly, including the comparison with
+Method: test the helpers directly. With TEST_SOAK=1, also run each benchmark briefly, including the comparison with
 PostgreSQL standbys.
 """
 
@@ -16,7 +16,7 @@ from loadtest.regions.measure import ROWS, Times, print_table
 from tests.loadtest.test_side_by_side import run
 
 pytestmark = pytest.mark.xdist_group("side_by_side")
-soak = pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
+soak = pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
 
 
 def test_percentiles(capsys: pytest.CaptureFixture[str]) -> None:

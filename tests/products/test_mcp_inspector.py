@@ -32,7 +32,7 @@ def has_node() -> bool:
     return tuple(map(int, version[1:].split(".")[:2])) >= NODE_VERSION_MIN
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="installs the Inspector; BOREAL_SOAK=1 runs it")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="installs the Inspector; TEST_SOAK=1 runs it")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("transport", ["http", "stdio"])
 def test_the_inspector_does_the_tasks(transport: str, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from tests.products.products import PRODUCTS, Product, try_out
 from tests.server import Server
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="installs products; BOREAL_SOAK=1 runs it")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="installs products; TEST_SOAK=1 runs it")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("product", PRODUCTS, ids=lambda product: product.name)
 def test_product(product: Product) -> None:

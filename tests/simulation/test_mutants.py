@@ -32,7 +32,7 @@ SLOW = {
     "lead_is_lease",
 }
 """Mutants that are within `QUICK_SEEDS_MAX` but take so long that they run only in the soak test."""
-SOAK = os.environ.get("BOREAL_SOAK") == "1"
+SOAK = os.environ.get("TEST_SOAK") == "1"
 
 
 @pytest.mark.timeout(3600)

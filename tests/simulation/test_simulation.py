@@ -3,7 +3,7 @@
 Goal: no seed violates Raft's properties, loses or duplicates a transaction, breaks an isolation rule, returns a stale
 strong read, or stays unavailable after its faults end.
 
-Method: see DESIGN.md. `BOREAL_SOAK=1` runs `BOREAL_SEEDS` seeds (20,000 by default) instead of a small sample. `python
+Method: see DESIGN.md. `TEST_SOAK=1` runs `TEST_SEEDS` seeds (20,000 by default) instead of a small sample. `python
 -m tests.simulation --seed N` replays one seed.
 """
 
@@ -22,8 +22,8 @@ from tests.simulation.nemesis import FAULTS
 from tests.simulation.run import ONE_REGION, SQL, run_seed
 from tests.soak import soak
 
-SOAK = os.environ.get("BOREAL_SOAK") == "1"
-SEEDS = int(os.environ.get("BOREAL_SEEDS", "20000")) if SOAK else 8
+SOAK = os.environ.get("TEST_SOAK") == "1"
+SEEDS = int(os.environ.get("TEST_SEEDS", "20000")) if SOAK else 8
 SLICE = 500 if SOAK else 8
 
 CONSEQUENCES = (

@@ -1,6 +1,6 @@
 """Under injected faults, no acknowledged transaction is lost, no anomaly occurs, and all event logs are equal.
 
-The default run takes seconds; with BOREAL_SOAK=1 the longest takes thirty minutes. Time limits are generous because the
+The default run takes seconds; with TEST_SOAK=1 the longest takes thirty minutes. Time limits are generous because the
 machine may be busy. Targets and measurements are in docs/internals/experiments.md.
 """
 
@@ -35,13 +35,13 @@ def test_a_few_faults() -> None:
             assert gap.during_ms < WITHOUT_LEADER_MS_MAX
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="thirty minutes")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="thirty minutes")
 @pytest.mark.timeout(SOAK_MINUTES * 60 + 600)
 def test_thirty_minutes() -> None:
     passes(Plan(seed=1, seconds=60 * SOAK_MINUTES))
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="five minutes")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="five minutes")
 @pytest.mark.timeout(900)
 def test_a_hundred_thousand_values_from_three_nodes() -> None:
     """No sequence value is returned twice, and allocating a value never conflicts with another transaction."""
@@ -49,7 +49,7 @@ def test_a_hundred_thousand_values_from_three_nodes() -> None:
     assert result.drawn_count >= 100_000
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="five minutes")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="five minutes")
 @pytest.mark.timeout(900)
 def test_separate_roles() -> None:
     """Faults hit members, gateways and storage nodes while ranges are split and moved."""
@@ -59,7 +59,7 @@ def test_separate_roles() -> None:
     assert any(gap.strike.is_during_build for gap in result.gaps)
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="two minutes each")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="two minutes each")
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     "plan",

@@ -23,7 +23,7 @@ import pytest
 from tests.server import Server
 
 pytestmark = [
-    pytest.mark.skipif(os.environ.get("BOREAL_SOAK") != "1", reason="minutes; part of make soak"),
+    pytest.mark.skipif(os.environ.get("TEST_SOAK") != "1", reason="minutes; part of make soak"),
     pytest.mark.timeout(3600),
 ]
 

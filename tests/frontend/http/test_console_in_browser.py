@@ -35,7 +35,7 @@ from tests.server import Server
 from tests.soak import SOAK
 
 if not SOAK:
-    pytest.skip("BOREAL_SOAK=1 runs it", allow_module_level=True)
+    pytest.skip("TEST_SOAK=1 runs it", allow_module_level=True)
 
 from playwright.sync_api import Browser, expect
 

@@ -1,7 +1,7 @@
 """Tests that the event loop that serves all sessions never builds a large value, while other processes may.
 
 Method: call functions that can build a large value from small arguments, with the size guard on and off. The result
-sizes follow from the arguments, and the limit is `VALUE_BYTES_MAX`. With BOREAL_SOAK=1, every function is called with
+sizes follow from the arguments, and the limit is `VALUE_BYTES_MAX`. With TEST_SOAK=1, every function is called with
 arguments that could make its result grow, to find new functions that lack a size check.
 """
 
@@ -176,7 +176,7 @@ _LARGE: dict[str, list[Argument]] = {
 _TRIES_MAX = 12
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
 @pytest.mark.timeout(1200)
 @pytest.mark.usefixtures("serving_loop")
 def test_no_function_builds_a_large_value_without_a_size_check() -> None:

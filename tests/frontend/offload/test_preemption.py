@@ -19,7 +19,7 @@ from tests.server import Server
 
 pytestmark = pytest.mark.xdist_group("left_anywhere")
 
-SCALE = 20 if os.environ.get("BOREAL_SOAK") else 1
+SCALE = 20 if os.environ.get("TEST_SOAK") else 1
 
 
 @pytest.fixture(scope="module")

@@ -53,7 +53,7 @@ A statement that never yields makes it nearly 1.
 Connection = psycopg.Connection[tuple[object, ...]]
 
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 
 
 @pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["when_heavy", "always"][: 1 + SOAK])

@@ -611,7 +611,7 @@ STEPS = st.lists(
 
 
 @settings(
-    max_examples=25 if os.environ.get("BOREAL_SOAK") else 4,
+    max_examples=25 if os.environ.get("TEST_SOAK") else 4,
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
@@ -785,7 +785,7 @@ def test_wait_for_a_timestamp_to_be_closed_is_bounded() -> None:
 # ── Garbage collection ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="waits for the collector; BOREAL_SOAK=1 runs it")
+@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="waits for the collector; TEST_SOAK=1 runs it")
 def test_snapshot_too_old_and_running_readers() -> None:
     """With a retention of 0.36 s, the next garbage collection removes the versions that no reader uses.
 

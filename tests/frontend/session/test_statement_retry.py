@@ -42,7 +42,7 @@ from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, ki
 from tests.oracle import Oracle
 from tests.server import Server
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 Connection = psycopg.Connection[tuple[object, ...]]
 
 _BEGIN = query("begin")

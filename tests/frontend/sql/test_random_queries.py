@@ -181,7 +181,7 @@ query = st.one_of(
 
 @pytest.mark.long
 @settings(
-    max_examples=2000 if os.environ.get("BOREAL_SOAK") else 150,
+    max_examples=2000 if os.environ.get("TEST_SOAK") else 150,
     deadline=None,
     derandomize=True,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],

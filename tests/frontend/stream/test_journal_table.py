@@ -32,7 +32,7 @@ from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
 from tests.soak import SCALE_OUT, needs_full_node
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 """In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
 Connection = psycopg.Connection[Any]
 

@@ -23,7 +23,7 @@ from tests.soak import needs_full_node
 
 pytestmark = needs_full_node("it decodes the data directory of a full node")
 
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
+SOAK = bool(os.environ.get("TEST_SOAK"))
 """In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
 ORDER = '{"why": "order 17", "retries": 2}'
 

@@ -3,7 +3,7 @@
 Goal: no client input crashes the server, leaks a connection or disturbs another session.
 
 Method: clients send garbage at startup, correctly framed messages with invalid bodies, and random bytes. A fixed seed
-makes runs repeatable; BOREAL_SOAK=1 runs many more rounds.
+makes runs repeatable; TEST_SOAK=1 runs many more rounds.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from frontend.wire.codec.messages import message
 from tests.frontend.wire.serving import RawClient, Served, admission, kinds, startup_packet
 from tests.frontend.wire.trivial_session import live_sessions
 
-ROUNDS = 20_000 if os.environ.get("BOREAL_SOAK") else 1500
+ROUNDS = 20_000 if os.environ.get("TEST_SOAK") else 1500
 TEXTS = [b"select 1", b"begin", b"later 1", b"copy in", b"fail", b"now", b"rollback", b"", b"later fail", b"big 20"]
 
 

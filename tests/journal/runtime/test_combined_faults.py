@@ -3,7 +3,7 @@
 Goal: no acknowledged transaction is lost or applied twice, no rejected one is applied, no strong read is stale, and all
 event logs are equal at the end.
 
-Method: loopback replicas with simulated disks under a seeded sequence of faults. `BOREAL_SOAK` runs more seeds.
+Method: loopback replicas with simulated disks under a seeded sequence of faults. `TEST_SOAK` runs more seeds.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.journal.cluster import PREFIX, Cluster, put, run
 from tests.journal.feeds.test_catch_up import member_of
 from tests.journal.reads.test_strong_reads import barrier
 
-SEEDS = range(40) if os.environ.get("BOREAL_SOAK") else range(1)
+SEEDS = range(40) if os.environ.get("TEST_SOAK") else range(1)
 
 
 class Storm:

@@ -609,8 +609,8 @@ def test_a_minority_does_not_commit() -> None:
 
 
 def test_chaos_among_three_voters_loses_nothing() -> None:
-    """Commit while replicas lose power and restart, one at a time. `BOREAL_SOAK` runs more rounds."""
-    rounds = 60 if os.environ.get("BOREAL_SOAK") else 5
+    """Commit while replicas lose power and restart, one at a time. `TEST_SOAK` runs more rounds."""
+    rounds = 60 if os.environ.get("TEST_SOAK") else 5
 
     async def work(cluster: Cluster) -> None:
         chance = Random(11)

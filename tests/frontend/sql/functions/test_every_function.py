@@ -27,7 +27,7 @@ from tests.server import Server as Node
 
 frontend.sql.functions.load()
 
-CALLS_MAX = 20 if os.environ.get("BOREAL_SOAK") else 2
+CALLS_MAX = 20 if os.environ.get("TEST_SOAK") else 2
 VALUES: dict[str, list[str]] = {
     "bool": ["true", "false"],
     "int2": ["3::int2", "-7::int2"],

@@ -2,7 +2,7 @@
 
 Method: every type parses a list of hostile strings (thousands of digits, values at and beyond each range limit, huge
 exponents, infinities, other types' values) and invalid binary input. Every function is then called with a sample of the
-values that parsed. A normal run takes a few seconds and uses a fixed seed; BOREAL_SOAK=1 makes 100 times as many calls
+values that parsed. A normal run takes a few seconds and uses a fixed seed; TEST_SOAK=1 makes 100 times as many calls
 per function.
 """
 
@@ -29,7 +29,7 @@ from tests.frontend.sql.functions.comparison import CONTEXT, SessionDouble
 
 functions.load()
 
-CALLS = 200 if os.environ.get("BOREAL_SOAK") else 2
+CALLS = 200 if os.environ.get("TEST_SOAK") else 2
 """Number of calls per function."""
 ROWS_MAX = 20
 
