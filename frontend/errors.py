@@ -27,7 +27,6 @@ class SqlError(BorealError):
         violating_key: The storage key whose presence or absence caused the error, or None if it has another cause.
         internal_query, internal_position: The statement in a routine's body that has the error, and the offset in it.
         has_stack: `context` already lists the routines that were running.
-        has_effects: A routine has failed after a write or a call of a definer. Roll back, or raise the error again.
         is_from_raise: A PL/pgSQL RAISE statement made the error.
         is_from_check: A domain's CHECK expression raised the error, instead of returning false.
     """
@@ -35,7 +34,7 @@ class SqlError(BorealError):
     deterministic = True
     internal_query: str | None = None
     internal_position: int | None = None
-    has_stack = has_effects = is_from_raise = is_from_check = False
+    has_stack = is_from_raise = is_from_check = False
     violating_key: bytes | None = None
 
     def __init__(

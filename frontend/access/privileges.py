@@ -417,12 +417,15 @@ def has_lost_privileges(now: Principal, earlier: Catalog) -> bool:
 def earlier_principal(principal: Principal, catalog: Catalog) -> Principal | None:
     """Return a principal that checks the same role's privileges against an earlier version of the catalog.
 
-    Return None if the role had no access then: it did not exist, or it lacked the CONNECT privilege that it has now.
+    Return None if the role had no access then: it did not exist, or it lacked the CONNECT privilege. A group that is
+    used only through SET ROLE does not need that privilege.
     """
-    if principal.role not in catalog.objects:
+    then, now = catalog.objects.get(principal.role), principal.catalog.objects.get(principal.role)
+    if not (isinstance(then, Role) and isinstance(now, Role)):
         return None
     earlier = Principal(catalog, principal.role)
-    return earlier if "c" in earlier.database_privileges() or "c" not in principal.database_privileges() else None
+    needs_connect = then.login or now.login or "c" in principal.database_privileges()
+    return None if needs_connect and "c" not in earlier.database_privileges() else earlier
 
 
 def could_read(principal: Principal, catalog: Catalog, table: Table, columns: Iterable[int]) -> bool:

@@ -78,9 +78,10 @@ Task = Generator[Signal, None, None]
 
 
 class Interrupted(BaseException):
-    """Raised when a statement is canceled or times out while it is preempted, for example during planning.
+    """Carries an error that only a rollback may catch.
 
-    It is not an Exception, because the planner tries alternatives and treats their errors as results.
+    Either the statement was canceled or timed out while it was preempted, or a routine failed after a write or a call
+    of a definer. It is not an Exception, because the planner, COPY and others treat errors as results.
     """
 
     def __init__(self, error: SqlError) -> None:

@@ -94,6 +94,39 @@ def test_a_definer_uses_the_current_names_after_its_caller_has_waited(
                 assert result.result().fetchall() in ([(0,)], [(None,)])  # the old or the new definition
 
 
+def test_bulk_paths_and_parameters_do_not_hide_a_failed_definer(boreal: Server, oracle: Oracle) -> None:
+    """The domain fails only the first time, so a path that tries again would keep the definer's row."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        pair.connect().require(
+            """CREATE TABLE log (); CREATE SEQUENCE s; CREATE FUNCTION f() RETURNS bool SECURITY DEFINER
+              LANGUAGE plpgsql AS $$BEGIN INSERT INTO log SELECT; IF nextval('s') = 1 THEN RAISE 'no'; END IF;
+              RETURN true; END$$;
+            CREATE FUNCTION g() RETURNS bool LANGUAGE sql AS 'SELECT f() FROM (VALUES (1)) v';
+            CREATE DOMAIN d AS int CHECK (g()); CREATE TABLE t (a d[])"""
+        )
+        for session in pair.connect():
+            connection = session.connection
+            connection.execute("BEGIN; SAVEPOINT s")
+            with pytest.raises(errors.RaiseException), connection.cursor().copy("COPY t FROM STDIN") as copy:
+                copy.write("{1}\n")
+            for values, parameters in ((", ".join(["('{1}')"] * 5000), ()), ("(%s)", ("{1}",))):
+                connection.execute("ROLLBACK TO s; SELECT setval('s', 1, false)")
+                with pytest.raises(errors.RaiseException):
+                    connection.execute(f"INSERT INTO t VALUES {values}".encode(), parameters)
+
+
+def test_revoking_connect_does_not_open_earlier_history(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin, revoke = pair.connect(), "REVOKE CONNECT ON DATABASE random_security FROM PUBLIC"
+        admin.require(f"{revoke}; CREATE TABLE t AS SELECT 1 AS a; GRANT SELECT ON t TO PUBLIC")
+        past = f"SELECT a FROM t AS OF POSITION {admin.boreal.values('SELECT max(position) FROM sys.journal')[0]}"
+        admin.require("DELETE FROM t; GRANT CONNECT ON DATABASE random_security TO PUBLIC")
+        reader = pair.connect("sec_reader").boreal
+        assert reader.run(past).sqlstate == "42501"
+        admin.require(revoke)
+        assert reader.run(past).sqlstate == "42501"
+
+
 def test_a_forked_worker_undoes_the_same_settings_as_the_node(boreal: Server, oracle: Oracle) -> None:
     """After a referential action, Boreal computes the old partition key again, and undoes the settings of that."""
     with Pair(boreal.dsn, oracle.dsn) as pair:

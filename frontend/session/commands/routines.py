@@ -224,6 +224,8 @@ class SessionRoutines:
             transaction.tables_in_use, transaction.meter.read, transaction.meter.written = before
             skips[0] = ATTEMPT_SKIPS if isinstance(conflict, MustRetry) else 0
             raise
+        except Interrupted as end:
+            raise end.error from None
         finally:
             self.tasks.is_attempting, context.sequences.drawn = False, None
 
@@ -302,11 +304,9 @@ class SessionRoutines:
             return body(self, self.context, arguments)
         except (Interrupted, ReadFailed, RecursionError, SqlError) as error:
             found = _located(error)
-            if self._effects_count != effects_count:
-                found.has_effects = True
-                self._block.deferred.append(found)  # If a caller swallows it all the same, COMMIT raises it.
-            if not depth and found.sqlstate == "57014" and not found.is_from_raise:
-                # The caller may be parsing a literal. It would take an error for the result, and parse it again.
+            is_canceled = not depth and found.sqlstate == "57014" and not found.is_from_raise
+            if is_canceled or self._effects_count != effects_count:
+                # Many callers take an SqlError for a result, or try another way, without rolling anything back.
                 raise Interrupted(found) from None
             raise found from None
         finally:
@@ -457,7 +457,7 @@ class SessionRoutines:
             state = self._runner.start(planned, values)
         elif writes or planned.uses_sequences:
             raise unsupported("a write by a function that checks a parameter")
-        elif self._client.view.store.is_remote:
+        elif self._client.view.store.is_remote or planned.bound.calls_routines:
             raise MustRetry
         else:
             state = ExecutionState(self._block.transaction or self._block.reader(), values, self.context)

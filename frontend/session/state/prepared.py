@@ -207,9 +207,8 @@ class Statements:
         try:
             self.plan(statement)
         except SqlError as error:
-            undefined = error.sqlstate[:2] in ("42", "3F") and not error.has_effects
             if (
-                not undefined
+                error.sqlstate[:2] not in ("42", "3F")
                 or not isinstance(node, ast.AsOfQuery)
                 or not as_of.is_unresolved(self._context, node.as_of)
             ):

@@ -26,7 +26,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS
 from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
-from frontend.offload.tasks import PARK, TICK
+from frontend.offload.tasks import PARK, TICK, Interrupted
 from frontend.session.state.retry import is_region_conflict
 from frontend.sql.compiler.triggers import NO_ACTION, Event
 from frontend.sql.executor.state import ExecutionState
@@ -158,7 +158,9 @@ class Runner:
                 work, worker = self._start(attempt, where) if worker is None else worker.follow(), None
                 try:
                     result = yield from work
-                except (LockConflict, SqlError) as error:
+                except (LockConflict, SqlError, Interrupted) as error:
+                    if isinstance(error, Interrupted):
+                        error = error.error
                     if isinstance(error, WritesTooMuch):  # the bytes must not depend on where a statement runs
                         meter.read, meter.written = counted
                     if is_compound and is_region_conflict(block, error) and perf_counter() < deadline:

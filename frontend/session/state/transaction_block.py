@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.offload.tasks import Interrupted
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
 from frontend.settings.read_only import refused, require_harmless
@@ -925,8 +926,8 @@ class TransactionBlock:
         try:
             try:
                 yield from checks
-            except SqlError as error:
-                if error.sqlstate.startswith("23"):
+            except (SqlError, Interrupted) as error:
+                if (error if isinstance(error, SqlError) else error.error).sqlstate.startswith("23"):
                     transaction.confirm_locks()
                 raise
             if may_be_stale:

@@ -55,7 +55,7 @@ class CommonTableEntry:
     Attributes:
         columns: None until the query is bound. While the recursive term of a WITH RECURSIVE is being bound, the columns
             of the non-recursive term.
-        references: Number of references from outside the query itself.
+        may_run: False while it is certain that no part of the query runs, so that it needs no privileges.
         self_reference: The query level whose FROM clause contains the recursive reference, if there is one.
         returning: Whether the query returns rows. An INSERT without RETURNING does not.
         order: Increases as entries finish binding, so that an entry is evaluated after those it refers to.
@@ -67,7 +67,7 @@ class CommonTableEntry:
     node: ast.CommonTable
     columns: tuple[logical.Column, ...] | None = None
     state: Literal["unbound", "binding", "bound"] = "unbound"
-    references: int = 0
+    may_run: bool = True
     self_reference: Query | None = None
     returning: bool = True
     order: int = 0
@@ -416,13 +416,12 @@ class StatementBinding:
     def required_privileges(self) -> tuple[RequiredPrivileges, ...]:
         """Return the privileges required for each relation reference, in order, once the whole statement is bound.
 
-        A reference needs none if it is in the text of a SELECT in WITH that nothing refers to, because that never runs.
+        A reference needs none if it is in the text of a WITH query that never runs.
         """
         return tuple(
             privileges
             for privileges, within in self._privileges
-            if within is None
-            or all(entry.references or not isinstance(entry.node.query, ast.Select) for entry in outward(within))
+            if within is None or all(entry.may_run for entry in outward(within))
         )
 
     @contextmanager

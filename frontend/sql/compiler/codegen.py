@@ -280,7 +280,7 @@ class Function:
                 "    try:",
                 *["    " + line for line in self.lines],
                 f"    except {self.module.bind(SqlError, 'SqlError')} as error:",
-                f"        if {condition} and error.sqlstate.startswith(('2', 'P0')) and not error.has_effects:",
+                f"        if {condition} and error.sqlstate.startswith(('2', 'P0')):",
                 "            yield out",
                 "        raise",
             ]

@@ -389,14 +389,7 @@ class _Completed(NamedTuple):
 
 
 def pending_checks(deferred: list[Any]) -> list[Any]:
-    """Return the entries of a transaction's deferred checks that have yet to run.
-
-    Raises:
-        SqlError: The error of a routine whose writes have not been rolled back. It is an entry like any other.
-    """
-    for each in deferred:
-        if isinstance(each, SqlError):
-            raise each
+    """Return the entries of a transaction's deferred checks that have yet to run."""
     done = {id(check) for each in deferred if type(each) is _Completed for check in (each, *each.checks)}
     return [check for check in deferred if id(check) not in done] if done else deferred[:]
 

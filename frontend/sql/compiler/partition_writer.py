@@ -154,11 +154,9 @@ class PartitionWriter(RowWriter):
         for row in filter(None, rows):
             try:
                 leaf = self.leaf_for(row, context)
-            except SqlError as error:  # storing the row raises it
-                if error.has_effects:
-                    raise
-            else:
-                batches.setdefault(leaf, []).append(leaf.own(row))
+            except SqlError:  # storing the row raises it
+                continue
+            batches.setdefault(leaf, []).append(leaf.own(row))
         for leaf, batch in batches.items():
             leaf.writer.prefetch(transaction, batch, context, with_rows=with_rows)
 

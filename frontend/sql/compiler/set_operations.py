@@ -149,7 +149,7 @@ def produce_append(pipe: Pipeline, node: logical.Append, scope: Scope, needed: N
             function.line(f"{values} = ({''.join([pipe.code(value, scope) + ', ' for value in node.values])})")
         # Another condition may guard a value that cannot be computed. If not, the arms raise the error.
         with function.block(f"except {module.bind(SqlError, 'SqlError')} as error:"):
-            function.line("if error.has_effects or not error.sqlstate.startswith('2'): raise")
+            function.line("if not error.sqlstate.startswith('2'): raise")
             function.line(f"{values} = None")
         places = {oid: place for place, oid in enumerate(node.tables)}
         arms = f"{module.bind(partial(_selected, node.select, places), 'selected')}({values}, {arms})"

@@ -31,6 +31,7 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.indexes import rebound_index
 from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import ast
+from frontend.sql.planner.statistics import forget_columns
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
 from storage.catalog.objects import (
@@ -113,9 +114,7 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
         if volatility != "v":
             try:
                 value = compute([None] * len(after.columns))[0]
-            except SqlError as error:  # A domain rejects the value. That is an error only if the table has rows.
-                if error.has_effects:
-                    raise
+            except SqlError:  # A domain rejects the value. That is an error only if the table has rows.
                 draft.put(after)
                 for chunk in table_rewrite.table_rows(environment, after):
                     if chunk:
@@ -372,6 +371,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
     if not is_rewritten:
         draft.put(after)
         return
+    forget_columns(environment.transaction, source, {column.number for column, _ in changes})
     after = table_rewrite.in_new_storage(environment, after)
     draft.put(after)
     compute = expressions.row_function(environment, texts, before, [changed for _, changed in changes])

@@ -89,7 +89,9 @@ class Sampler:
             return
         for index in catalog.indexes_of(table):
             # The expression of a partial or invalid index may never end on some rows.
-            bound = bound_parts(table, index, catalog) if index.is_ordered and index.valid and not index.predicate else None
+            bound = (
+                bound_parts(table, index, catalog) if index.is_ordered and index.valid and not index.predicate else None
+            )
             for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
                 if part.expression is not None:
                     yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))

@@ -360,7 +360,7 @@ def _rows_of(context: Context, query: str, types: tuple[int, ...], message: str)
     try:
         return context.routines.query(query, types)
     except SqlError as error:
-        if error.message.startswith("structure of query") and not error.has_effects:
+        if error.message.startswith("structure of query"):
             raise SqlError("22023", message) from None
         raise
 

@@ -75,6 +75,14 @@ def record(transaction: Transaction, table: Table, analysis: Analysis) -> None:
     transaction.put(statistics_key(table), encode_row([analysis.rows, _encode_analysis(analysis)]), UNCHECKED)
 
 
+def forget_columns(transaction: Transaction, table: Table, numbers: set[int]) -> None:
+    """Remove the stored statistics of rewritten columns, and of all expressions, because they quote former values."""
+    data = transaction.get(statistics_key(table))
+    if data is not None and (encoded := _decode(data)[1]) is not None:
+        old = _decode_analysis(encoded)
+        record(transaction, table, Analysis(old.rows, {n: each for n, each in old.columns.items() if n not in numbers}))
+
+
 class Statistics:
     """Statistics for the tables of one storage view and for the node's temporary tables.
 
