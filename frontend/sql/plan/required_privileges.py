@@ -312,7 +312,9 @@ def spans_migration(context: Context, definer: Routine) -> bool:
 
 def _code_and_rest(catalog: Catalog) -> tuple[dict[int, CatalogObject], dict[int, CatalogObject]]:
     """Return the routines and views, of which the current definitions apply, and the objects that a snapshot keeps."""
-    code = {oid: item for oid, item in catalog.objects.items() if isinstance(item, Routine | View)}
+    code: dict[int, CatalogObject] = {
+        oid: item for oid, item in catalog.objects.items() if isinstance(item, Routine | View)
+    }
     current = Routine | View | Role | Database
     return code, {oid: item for oid, item in catalog.objects.items() if not isinstance(item, current)}
 
