@@ -79,6 +79,8 @@ class NodeHttpServer:
             routes += self._streams.routes
         browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
         self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes)
+        if sql is not None:
+            sql.gateway.http_connections = self._server.connections
         self.set_tls = self._server.set_tls
         self.adopt = self._server.adopt
 

@@ -259,6 +259,17 @@ class HttpStream(Protocol):
         """End the stream with `error`."""
 
 
+class MemoryHolder(Protocol):
+    """An HTTP connection, as the memory guard sees it."""
+
+    @property
+    def held_bytes(self) -> int:
+        """Estimate the memory that closing the connection would free."""
+
+    def terminate(self, error: SqlError) -> None:
+        """Close the connection."""
+
+
 class DatabaseCounts:
     """Activity counters of one database on this node.
 
@@ -347,6 +358,7 @@ class Gateway:
         self.temporary = TemporaryStore(view.store, temporary_bytes_max)
         self.sessions: set[OpenSession] = set()
         self.http_streams: dict[int, HttpStream] = {}  # by process id
+        self.http_connections: Callable[[], Sequence[MemoryHolder]] = list
         self.region = region or Region()
         self.row_locks = LockTable()
         self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic)

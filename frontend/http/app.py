@@ -31,7 +31,7 @@ from prometheus_client.registry import Collector
 
 from frontend.http.auth import Login
 from frontend.http.browsers import BROWSERS, BrowserPolicy
-from frontend.http.connections import CONNECTIONS, HttpConnections
+from frontend.http.connections import CONNECTIONS, HttpConnection, HttpConnections
 from frontend.http.errors import HttpError
 from frontend.http.lazy_listener import BACKLOG
 from frontend.http.web_console import front_page, is_browser
@@ -199,6 +199,10 @@ class HttpServer:
         assert self._runner is not None
         assert self._runner.server is not None  # created by setup()
         return self._connections.admit(self._runner.server())
+
+    def connections(self) -> list[HttpConnection]:
+        """Return the open connections that have sent something."""
+        return [] if self._connections is None else list(self._connections.present.values())
 
     @property
     def connection_count(self) -> int:

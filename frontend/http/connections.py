@@ -33,6 +33,8 @@ SILENT_SECONDS_MAX = 120.0
 """Idle timeout. Prometheus keeps its connection open between scrapes, which are a minute apart by default."""
 INCOMPLETE_BYTES_MAX = 64 << 20
 """Limit on the long WebSocket messages that aiohttp buffers for all clients that have not logged in yet."""
+OUTPUT_COPIES = 2
+"""How often output is in memory until it is sent: as the handler wrote it, and as framed or encrypted."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -56,16 +58,20 @@ class HttpConnections:
         """Return the protocol for a new connection, wrapping the aiohttp `handler`."""
         return HttpConnection(handler, self)
 
-    def mark_authenticated(self, request: web.Request, on_lost: Callable[[], object]) -> None:
+    def mark_authenticated(
+        self, request: web.Request, on_lost: Callable[[], object], handler_bytes: Callable[[], int] = int
+    ) -> None:
         """Exempt the request's connection from the idle timeout and count limits for unauthenticated connections.
 
-        `on_lost` is called when the connection closes, or immediately if it has already closed.
+        `on_lost` is called when the connection closes, or immediately if it has already closed. `handler_bytes` returns
+        the memory that the request holds besides what it has written.
         """
         connection = self.present.get(request.protocol)
         if connection is None:
             on_lost()
         else:
             connection.mark_authenticated(on_lost)
+            connection.handler_bytes = handler_bytes
 
     def mark_unauthenticated(self, request: web.Request, response: web.StreamResponse) -> None:
         """Undo `mark_authenticated`, because the request's session has ended and only `response` remains to be sent.
@@ -104,6 +110,13 @@ class HttpConnection(asyncio.Protocol):
         self._is_served = self._has_keepalive = False
         self._received_bytes = 0  # since the start of the last request, while unauthenticated
         self._on_lost: Callable[[], object] | None = None
+        self._stalled_bytes = 0  # as of the pause, because a buffer is freed only when all of it is sent
+        self.handler_bytes: Callable[[], int] = int
+
+    @property
+    def held_bytes(self) -> int:
+        """Estimate the memory that closing the connection would free."""
+        return OUTPUT_COPIES * self._stalled_bytes + self.handler_bytes()
 
     def advance(self) -> None:
         """Reset the idle timeout because a request has arrived."""
@@ -112,9 +125,9 @@ class HttpConnection(asyncio.Protocol):
         self._forget_received()
 
     def terminate(self, error: SqlError) -> None:
-        """Abort the connection, because unauthenticated clients together have sent too much."""
+        """Abort the connection, because unauthenticated clients together have sent too much or memory is short."""
         assert self._transport is not None
-        logger.info("closed an unauthenticated HTTP connection: %s", error.detail)
+        logger.info("closed an HTTP connection: %s", error.detail)
         self._transport.abort()
 
     def mark_authenticated(self, on_lost: Callable[[], object]) -> None:
@@ -176,11 +189,14 @@ class HttpConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Notify aiohttp that the write buffer is full."""
+        assert self._transport is not None
+        self._stalled_bytes = self._transport.get_write_buffer_size()
         if self._is_served:
             self._handler.pause_writing()
 
     def resume_writing(self) -> None:
         """Notify aiohttp that the write buffer has drained."""
+        self._stalled_bytes = 0
         if self._is_served:
             self._handler.resume_writing()
 

@@ -184,6 +184,7 @@ class Stream:
         self._encoder = LineEncoder(wanted.form, self._selection, begin.cursor, endpoint.version)
         self._follower = tail.follow(begin.position, reader.database, before_images=True, tables=wanted.tables)
         self._heartbeat_due = 0.0
+        self._sending: Sequence[Line] = ()
         self._work: asyncio.Task[None] | None = None
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -222,6 +223,9 @@ class Stream:
         state = "streaming" if self._follower.is_at_end else "catchup"
         return SenderRow(session, state, (self._cursor.lsn + 1, None, None, None), (None, None, None), None)
 
+    def _held_bytes(self) -> int:
+        return self._follower.held_bytes + sum(len(line.body) for line in self._sending)
+
     def _note(self, event: str, reason: str | None = None) -> None:
         startup = self._startup
         note(
@@ -251,7 +255,7 @@ class Stream:
             except ConnectionResetError:  # the client gave up while this node was paused or busy
                 return writer.response
             self._work = work = asyncio.create_task(self._send_all())
-            request.app[CONNECTIONS].mark_authenticated(request, work.cancel)
+            request.app[CONNECTIONS].mark_authenticated(request, work.cancel, self._held_bytes)
             if isinstance(writer, WebSocketWriter):
                 receiving = asyncio.create_task(writer.receive_until_closed())
                 receiving.add_done_callback(lambda _: work.cancel())
@@ -261,6 +265,7 @@ class Stream:
             await self._close_response(request, work)
         finally:
             self._follower.close()
+            self._sending = ()
             for task in (work, receiving):
                 if task is not None:
                     task.cancel()
@@ -344,7 +349,9 @@ class Stream:
                 self._checked_catalogs = catalogs
                 if self._startup.is_revoked():
                     raise credential_revoked()
+            self._sending = lines
             await self._writer.send(lines)
+            self._sending = ()
             self._heartbeat_due = asyncio.get_running_loop().time() + self._heartbeat_seconds
 
     def _advance_cursor(self, part: Part) -> None:

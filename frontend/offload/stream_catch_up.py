@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 BACKLOG_BYTES_MIN = 1 << 20
 """The smallest backlog that is worth a fork, which costs the node a few milliseconds, as much as reading part of it."""
 JOB_BYTES_MAX = 4 << 20
-"""The event bytes that one worker reads, in a few tenths of a second. This much is buffered if the consumer stalls."""
+"""The bytes that one worker decodes, in a few tenths of a second. This much is buffered if the consumer stalls."""
 SENT_BYTES = 64 << 10
 
 
@@ -118,7 +118,7 @@ def _send(
     position, database = follower.position, follower.database
     decoder: Decoder | None = None
     out: list[bytes] = []
-    size = byte_count = transactions = non_silent_lsn = begin = end_lsn = 0
+    size = byte_count = transactions = non_silent_lsn = decoded_bytes = end_lsn = 0
     last = tail.log.position
 
     def upcoming() -> Iterable[Event]:  # called only with a remote log, whose records are a list
@@ -133,11 +133,11 @@ def _send(
                 if decoder is None:
                     decoder = Decoder(tail.view, event.commit_ts - 1, before_images=follower.before_images)
                     decoder.expect(upcoming)
-                    begin = located.lsn
-                if event.more:
+                if event.more or decoded_bytes > JOB_BYTES_MAX or (part := decoder.decode(located)) is None:
                     last = 0  # Stop: consuming a large transaction may take longer than a worker should live.
                     break
-                part = decoder.decode(located).of(database)
+                part = part.of(database)
+                decoded_bytes += part.size_bytes
                 if (data := encode(part)) is None:
                     last = 0
                     break
@@ -153,7 +153,7 @@ def _send(
                 byte_count += size
                 out, size = [], 0
                 yield TICK
-            if position > last or end_lsn - begin > JOB_BYTES_MAX:
+            if position > last:
                 break
     except (IndexError, HistoryRemoved, waiting.ReadFailed):
         pass  # The node will hit the same error and can report it.

@@ -12,9 +12,12 @@ cases. Rows that were only moved (`WriteKind.MOVED`) produce no changes. If a tr
 changed some, all old rows are emitted as deletes and all new rows as inserts.
 
 **LSNs.** Changes are numbered consecutively from the start of the event. An event has at least twelve bytes per write,
-and a write produces at most two changes, so all numbers fall inside the event.
+and a write produces at most two changes, so all numbers fall inside the event. Only the old rows of a table that was
+both truncated and rewritten have no writes. If the numbers run out for those, one TRUNCATE stands for the rest.
 
-A large event is read twice. The first pass only surveys its contents.
+**Parts.** A small event can decode to any size, because it contains neither before-images nor the defaults of added
+columns. A part therefore ends by the number and size of its rows. It never ends by time, so that cursors are the same
+on every node. A large event is read twice. The first pass only surveys its contents.
 """
 
 from __future__ import annotations
@@ -72,6 +75,8 @@ _FIRST_CHANGE = 2
 """Offset of the first change from the event's LSN. The previous event ends at offset 0, and BEGIN is at offset 1."""
 
 CHANGES_PER_PART = 1000
+BYTES_PER_PART = 1 << 20
+"""A part ends with the change that takes its decoded rows beyond this size."""
 
 ReadParts = Callable[[], Iterator[LocatedEvent]]
 """A function that iterates over all parts of a large event, starting from the first on every call."""
@@ -90,6 +95,7 @@ class Decoder:
         known: Table metadata from another decoder, for reuse.
         beyond_history: Also decode events older than the oldest timestamp that the storage view can still read. Their
             before-images are None or contain only the primary key, and they use the table schemas as of that timestamp.
+        pause: Called between reads from storage, whose cost is unknown. It may suspend the decoder, as a read may.
     """
 
     def __init__(
@@ -101,8 +107,11 @@ class Decoder:
         tables: frozenset[TableName] | None = None,
         known: Relations | None = None,
         beyond_history: bool = False,
+        pause: Callable[[], None] = lambda: None,
     ) -> None:
         self._view = view
+        self._pause = pause
+        self._part_bytes = 0  # of the rows decoded for the current part
         self._beyond_history = beyond_history
         self._catalogs_ts = 0  # timestamp as of which the current catalogs are valid
         self._relations = Relations(self._catalogs_at(commit_ts), known)
@@ -126,11 +135,13 @@ class Decoder:
         """Name the events that are being decoded or come next, so that remote before-images are fetched in batches."""
         self._upcoming = self._old_rows.upcoming = upcoming
 
-    def decode(self, located: LocatedEvent) -> Part:
+    def decode(self, located: LocatedEvent) -> Part | None:
         """Decode the next journal event into a transaction with its row changes. Hot path.
 
-        The event must fit in one log record. Use `decode_large` for one that spans several.
+        The event must fit in one log record. Use `decode_large` for one that spans several, and if the result is None,
+        which means that the rows do not fit in one part.
         """
+        self._part_bytes = 0
         event, lsn, end_lsn = located
         node, user, application = event.provenance
         catalogs = self._relations.catalogs
@@ -142,7 +153,8 @@ class Decoder:
             part.catalogs, part.catalogs_before = survey.after.catalogs, catalogs
             survey.add_writes(event.writes)
             self._begin(part, survey)
-            part.changes = self._all_changes(survey, event, lsn)
+            if not self._fill(part, survey, event):
+                return None
             self._end(survey)
         else:
             by_prefix = self._by_prefix
@@ -159,13 +171,17 @@ class Decoder:
             if len(rows) > 1 and any(relation.unique or relation.has_unique_expression for relation, _ in rows):
                 survey = _Survey(self._relations, self._relations)
                 survey.add_writes(event.writes)
-                part.changes = self._all_changes(survey, event, lsn)
+                if not self._fill(part, survey, event):
+                    return None
             else:
                 number = lsn + _FIRST_CHANGE
-                part.changes = [
-                    self._change(relation, write, event.commit_ts, number + place)
-                    for place, (relation, write) in enumerate(rows)
-                ]
+                for relation, write in rows:
+                    if self._part_bytes > BYTES_PER_PART:
+                        return None
+                    part.changes.append(self._change(relation, write, event.commit_ts, number))
+                    number += 1
+        size_bytes = end_lsn - lsn
+        part.size_bytes = size_bytes if size_bytes > self._part_bytes else self._part_bytes
         self._old_rows.advance_past(event)
         return part
 
@@ -205,14 +221,16 @@ class Decoder:
                 yield located.event.writes
 
         self._note_age(event, lambda: (located.event.writes for located in read()))
-        for change in self._changes(survey, writes, event.commit_ts, first.lsn):
+        self._part_bytes = 0
+        for change in self._changes(survey, writes, part):
             if change is None:
                 yield None
                 continue
             part.changes.append(change)
-            if len(part.changes) >= CHANGES_PER_PART:
+            part.size_bytes = self._part_bytes
+            if len(part.changes) >= CHANGES_PER_PART or part.size_bytes > BYTES_PER_PART:
                 yield part
-                part = _following(part, more=True)
+                part, self._part_bytes = _following(part, more=True), 0
         yield part
         # Update the state before yielding the last part, because callers do not resume the generator after it.
         self._end(survey)
@@ -258,10 +276,13 @@ class Decoder:
 
     def _change(self, relation: StreamedRelation, write: Write, commit_ts: int, lsn: int) -> Change:
         key, value, kind = write
+        if value:
+            self._part_bytes += len(value) + relation.extra_bytes
         if kind in (_WRITE_INSERT, _WRITE_MOVED):
             return Change(lsn, INSERT, relation, None, relation.decode(value))
         if kind == _WRITE_UPDATE and not (self.before_images or relation.is_full):
             return Change(lsn, UPDATE, relation, None, relation.decode(value))
+        self._pause()
         try:
             stored = self._old_rows.get(key, commit_ts)
         except HistoryRemoved:
@@ -270,7 +291,10 @@ class Decoder:
             if kind == _WRITE_DELETE:
                 return Change(lsn, DELETE, relation, self._key_only(relation, key), None)
             return Change(lsn, UPDATE, relation, None, relation.decode(value))
-        before = relation.decode(stored) if stored is not None else None
+        before = None
+        if stored is not None:
+            self._part_bytes += len(stored) + relation.extra_bytes
+            before = relation.decode(stored)
         if kind == _WRITE_DELETE:
             return Change(lsn, DELETE, relation, before, None)
         return Change(lsn, UPDATE if before is not None else INSERT, relation, before, relation.decode(value))
@@ -285,24 +309,37 @@ class Decoder:
         entry = None if self._removed is None else self._removed.next(relation.key_prefix)
         return None if entry is None else relation.key_only(entry)
 
-    def _all_changes(self, survey: _Survey, event: Event, lsn: int) -> list[Change]:
-        changes = self._changes(survey, lambda: iter((event.writes,)), event.commit_ts, lsn)
-        return [change for change in changes if change is not None]
+    def _fill(self, part: Part, survey: _Survey, event: Event) -> bool:
+        """Add all changes of the event to `part`. Return False if they do not fit."""
+        for change in self._changes(survey, lambda: iter((event.writes,)), part):
+            if change is not None:
+                if part.size_bytes > BYTES_PER_PART:
+                    return False
+                part.changes.append(change)
+                part.size_bytes = self._part_bytes
+        return True
 
     def _changes(
-        self, survey: _Survey, read: Callable[[], Iterator[list[Write]]], commit_ts: int, lsn: int
+        self, survey: _Survey, read: Callable[[], Iterator[list[Write]]], part: Part
     ) -> Iterator[Change | None]:
         """Yield an event's changes in an order in which they can be applied, and None before each batch of work."""
-        lsn += _FIRST_CHANGE
+        commit_ts, lsn = part.commit_ts, part.lsn + _FIRST_CHANGE
         for relation in survey.truncated():
             yield Change(lsn, TRUNCATE, relation, None, None)
             lsn += 1
         for relation in survey.replaced:
-            for rows in self._rows_before(relation, commit_ts):
-                yield None
-                for row in rows:
-                    yield Change(lsn, DELETE, relation, row, None)
+            reserved_lsn = part.commit_lsn - 2 * survey.row_count - len(survey.replaced)
+            for stored in self._rows_before(relation, commit_ts):
+                if stored is None:
+                    yield None
+                elif lsn < reserved_lsn:
+                    self._part_bytes += len(stored) + relation.extra_bytes
+                    yield Change(lsn, DELETE, relation, relation.decode(stored), None)
                     lsn += 1
+                else:  # A cursor beyond the event would skip later transactions.
+                    yield Change(lsn, TRUNCATE, relation, None, None)
+                    lsn += 1
+                    break
         chosen = survey.chosen()
         removed_first = survey.removed_first(chosen)
         replaced = {relation.prefix for relation in removed_first if self._exchanges(relation, survey, read, commit_ts)}
@@ -332,8 +369,8 @@ class Decoder:
                 yield self._change(target, (key, value, _WRITE_INSERT if is_new else kind), commit_ts, lsn)
                 lsn += 1
 
-    def _rows_before(self, relation: StreamedRelation, commit_ts: int) -> Iterator[list[list[Any]]]:
-        """Yield, in batches, all rows that the table had just before the event at `commit_ts`."""
+    def _rows_before(self, relation: StreamedRelation, commit_ts: int) -> Iterator[bytes | None]:
+        """Yield the stored rows that the table had just before the event at `commit_ts`, and None for each batch."""
         view = self._view
         try:
             if commit_ts <= view.horizon:
@@ -342,7 +379,9 @@ class Decoder:
             while not scan.done:
                 with old_versions(commit_ts):
                     rows = scan.fetch(CHANGES_PER_PART)
-                yield [relation.decode(value) for _, value in rows]
+                self._pause()
+                yield None
+                yield from [value for _, value in rows]
         except HistoryRemoved:
             if not self._beyond_history:
                 raise
@@ -365,6 +404,7 @@ class Decoder:
         for key, value, kind in chain.from_iterable(read()):
             if not value or key[:_PREFIX_LENGTH] != relation.prefix:
                 continue
+            self._pause()
             try:
                 before = self._old_rows.get(key, commit_ts) if kind != _WRITE_INSERT else None
             except HistoryRemoved:  # a storage node knows its horizon before the gateway does
@@ -421,6 +461,7 @@ class _Survey:
         renewed: Key prefixes of new table storage, all of whose rows are emitted as inserts.
         replaced: Old versions of the tables whose rows are all emitted as deletes first. Filled by `truncated`.
         messages: The writes that contain the client's logical messages.
+        row_count: The number of writes to rows.
         is_large: True if the event is stored in several parts.
     """
 
@@ -436,7 +477,7 @@ class _Survey:
         self.messages: list[Write] = []
         self.renewed: set[bytes] = set()
         self.is_large = False
-        self._looks = 0
+        self._looks = self.row_count = 0
 
     def add_writes(self, writes: Iterable[Write]) -> None:
         """Add the writes of the event, or of its next part, to the summary."""
@@ -451,6 +492,7 @@ class _Survey:
                 if key.startswith(MESSAGES_PREFIX):
                     self.messages.append(write)
                 continue
+            self.row_count += 1
             (self._moved if kind == _WRITE_MOVED else self._changed).add(prefix)
             if kind == _WRITE_INSERT:
                 self._additions.add(prefix)
@@ -521,8 +563,9 @@ class _Survey:
 def _following(part: Part, *, more: bool) -> Part:
     """Return an empty next part of the same transaction."""
     return msgspec.structs.replace(
-        part, number=part.number + 1, more=more, changes=[], definitions=[], messages=[], encoded={}, parts={}
-    )
+        part, number=part.number + 1, more=more, changes=[], definitions=[], messages=[], size_bytes=0, encoded={},
+        parts={},
+    )  # fmt: skip
 
 
 def _key_function(parts: Sequence[KeyPart]) -> Callable[[list[Any]], Any]:

@@ -145,10 +145,12 @@ class JournalScan:
     def _read_chunk(self, first: int, last: int) -> Generator[None, None, list[Part] | None]:
         """Decode the transactions at positions `first` to `last`. Return None if they are too large to buffer."""
         parts: list[Part] = []
+        size_bytes = 0
         for part in self._parts(first, last):
             yield None
             if part is not None:
-                if part.more or part.end_lsn - (parts or [part])[0].lsn > CHUNK_BYTES_MAX:
+                size_bytes += part.size_bytes
+                if part.more or size_bytes > CHUNK_BYTES_MAX:
                     return None
                 parts.append(part)
         return parts
@@ -180,12 +182,14 @@ class JournalScan:
                         concerns = yield from self._concerns_later(position, before)
                     if concerns:
                         event = decode_event(body, b"", own)
-                        if event.more or len(event.writes) > WRITES_MAX:
+                        part = None
+                        if not event.more and len(event.writes) <= WRITES_MAX:
+                            event = self._reduced(event, bool(event.catalog_changes))
+                            part = decoder.decode(LocatedEvent(event, lsn, end))
+                        if part is None:
                             yield from decoder.decode_large(partial(self._parts_of, position, before))
                         else:
-                            yield decoder.decode(
-                                LocatedEvent(self._reduced(event, bool(event.catalog_changes)), lsn, end)
-                            )
+                            yield part
                         self._relations = decoder.relations
                     else:
                         yield None

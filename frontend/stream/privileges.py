@@ -70,6 +70,12 @@ def could_read_messages(principal: Principal, part: Part) -> bool:
     return earlier is not None and reads_messages(earlier)
 
 
+def require_connect(principal: Principal) -> None:
+    """Raise 42501 unless the role has CONNECT. Unlike a session, a stream would never have to log in again."""
+    if "c" not in principal.database_privileges():
+        raise denied("database", principal.catalog.database.name)
+
+
 class Permission:
     """The privilege checks for one logical replication consumer.
 

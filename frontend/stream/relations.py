@@ -59,13 +59,15 @@ class StreamedRelation:
         moves_silently: True if any update, not only a `KEY_UPDATE`, may change a unique key. This applies to unique
             keys that no foreign key can reference.
         decode: Decodes a stored row to its values.
+        extra_bytes: What a row may gain over its stored size: column names, and the defaults of added columns.
         types: The user-defined types of its columns, by column type OID. An array type maps to its element type.
         encoders: Cache for the row encoders that stream endpoints build for this version.
     """
 
     __slots__ = (
-        "ancestors", "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full",
-        "key_prefix", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique", "unique_parts",
+        "ancestors", "columns", "database", "decode", "encoders", "extra_bytes", "has_unique_expression", "identity",
+        "is_full", "key_prefix", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
+        "unique_parts",
     )  # fmt: skip
 
     def __init__(self, table: Table, catalog: Catalog) -> None:
@@ -91,6 +93,7 @@ class StreamedRelation:
             index.predicate is not None or not index.immediate for index in secondary
         )
         self.decode = table_decoder(table.columns)
+        self.extra_bytes = sum([len(column.name) + len(column.missing or b"") for column in table.columns])
         self.types = _types_of(table, catalog)
         self.encoders: dict[Any, Any] = {}
 

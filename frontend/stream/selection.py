@@ -17,7 +17,13 @@ from frontend.errors import SqlError
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.privileges import could_read_in_versions, could_read_messages, has_history, reads_messages
+from frontend.stream.privileges import (
+    could_read_in_versions,
+    could_read_messages,
+    has_history,
+    reads_messages,
+    require_connect,
+)
 from frontend.stream.relations import StreamedRelation
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
@@ -88,8 +94,8 @@ class Selection:
         """Recheck the role's privileges if the catalog has changed.
 
         Raises:
-            SqlError: The role may no longer read a table that it was receiving (42501), the role was dropped or may no
-                longer log in (28000), or the database was dropped (3D000).
+            SqlError: The role may no longer connect, or read a table that it was receiving (42501), the role was
+                dropped or may no longer log in (28000), or the database was dropped (3D000).
         """
         catalog = self._newest.catalog
         if catalog is self._catalog:
@@ -101,6 +107,7 @@ class Selection:
         role = catalog.objects.get(self._role)
         if not isinstance(role, Role) or not role.login:
             raise SqlError("28000", "the role of this login was dropped, or is not permitted to log in any more")
+        require_connect(principal)
         self._messages = self._wants_messages and reads_messages(principal)
         given = [relation for relation, is_shown in self._shown.items() if is_shown]
         self._shown, self._visible = {}, {}

@@ -75,12 +75,11 @@ class TableSnapshot:
             low = self._key + _BEHIND_KEY if self._key else relation.prefix
             scan = view.store.scan(low, keys.successor(relation.prefix), self._commit_ts)
         rows: list[tuple[bytes, Row]] = []
-        defaults_bytes = sum([len(column.missing or b"") for column in relation.table.columns])  # not stored per row
         size_bytes, count = 0, 1
         while not scan.done and len(rows) < ROWS_MAX and size_bytes < BYTES_MAX:
             pairs = scan.fetch(min(count, ROWS_MAX - len(rows)))
             rows += [(key, relation.decode(value)) for key, value in pairs]
-            size_bytes += sum([len(value) + defaults_bytes for _, value in pairs])
+            size_bytes += sum([len(value) + relation.extra_bytes for _, value in pairs])
             count *= 2
             if count > 8 and time.monotonic() - began > STEP_SECONDS:  # Even a busy node sends a few rows together.
                 break

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from frontend.stream.changes import Part, TableName
-from frontend.stream.decoder import Decoder
+from frontend.stream.decoder import BYTES_PER_PART, Decoder
 from journal.log.event_log import LocatedEvent, LocatedRecord, RecordBoundary
 from journal.log.lookup import ReadableLog, next_records
 from storage import waiting
@@ -32,17 +32,19 @@ INTERVAL_SECONDS = 0.004
 """Interval for batching new transactions. Each dispatch to followers costs as much as one or two transactions."""
 PARTS_MAX = 5000
 BYTES_MAX = 8 << 20
-"""Size limit of the cache of decoded transactions, measured in bytes of their events."""
+"""Size limit of the cache of decoded transactions, measured by `Part.size_bytes`."""
 QUEUED_MAX = 20_000
 """Limit on the events that wait for the shared decoder. Beyond it, followers read the event log."""
 BATCH_BYTES_MAX = 256 << 10
 """Size limit of one batch for a follower, which may hold the batch while its consumer is not reading."""
 STEP_SECONDS = 0.002
+SLICE_SECONDS = 0.01
+"""The time after which a step is suspended within a transaction. The watchdog cannot preempt reads from storage."""
 LOOP_SHARE = 0.2
 PAUSE_SECONDS_MAX = 0.1
 READ_BYTES = 128 << 10
 WRITES_MAX = 500
-"""Events with more writes than this are decoded incrementally, by each follower separately."""
+"""Events with more writes than this, or too large for one part, are decoded incrementally by each follower."""
 
 
 class JournalTailer:
@@ -64,6 +66,7 @@ class JournalTailer:
         self._parts: deque[Part] = deque()
         self._bytes = 0
         self._decoder: Decoder | None = None
+        self.step_began = 0.0  # when the running decoder got the event loop
         self._is_dispatching = False  # `_dispatch` is scheduled, or is waiting for before-images
 
     # ── Followers ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -126,6 +129,14 @@ class JournalTailer:
         finally:
             self.reading -= 1
 
+    def pause(self) -> None:
+        """Suspend the running decoder for one event loop iteration if it has exceeded its time slice."""
+        if time.monotonic() - self.step_began > SLICE_SECONDS:
+            pending = waiting.Pending()
+            asyncio.get_running_loop().call_soon(pending.finish)
+            waiting.wait(pending)
+            self.step_began = time.monotonic()
+
     # ── Cache of recent transactions ─────────────────────────────────────────────────────────────────────────────────
 
     def latest(self, position: int, before_images: bool) -> list[Part]:
@@ -142,7 +153,7 @@ class JournalTailer:
         for place in range(position - parts[0].position, len(parts)):  # indexing a deque is fast near its ends
             part = parts[place]
             found.append(part)
-            size += part.end_lsn - part.lsn
+            size += part.size_bytes
             if size > BATCH_BYTES_MAX:
                 break
         return found
@@ -163,7 +174,8 @@ class JournalTailer:
         waiting.start(self._decode_new, self._dispatched)
 
     def _decode_new(self) -> None:
-        deadline = time.monotonic() + STEP_SECONDS
+        self.step_began = time.monotonic()
+        deadline = self.step_began + STEP_SECONDS
         while self._new and time.monotonic() < deadline:
             self._decode_next()
 
@@ -199,11 +211,13 @@ class JournalTailer:
         if decoder is not self._decoder:
             return  # followers have come or gone while it waited
         new.popleft()
+        if part is None:
+            self._forget()
+            return
         self._parts.append(part)
-        self._bytes += located.end_lsn - located.lsn
+        self._bytes += part.size_bytes
         while self._bytes > BYTES_MAX or len(self._parts) > PARTS_MAX:
-            oldest = self._parts.popleft()
-            self._bytes -= oldest.end_lsn - oldest.lsn
+            self._bytes -= self._parts.popleft().size_bytes
 
     def _abandon(self) -> None:
         """Clear the cache and the queue."""
@@ -215,7 +229,7 @@ class JournalTailer:
         before_images = any(follower.before_images for follower in self.followers)
         chosen = [follower.tables for follower in self.followers if follower.tables is not None]
         tables = frozenset[TableName]().union(*chosen) if len(chosen) == len(self.followers) else None
-        return Decoder(self.view, commit_ts, before_images=before_images, tables=tables)
+        return Decoder(self.view, commit_ts, before_images=before_images, tables=tables, pause=self.pause)
 
     def _forget(self) -> None:
         """Clear the cache and the shared decoder. Followers that need these transactions read the event log."""
@@ -253,6 +267,12 @@ class ChangeReader:
         self._place: RecordBoundary | None = None  # after the last record that is completely decoded
         self._records: deque[LocatedRecord] = deque()  # the records that follow it, as far as they have been read
         self._large: Iterator[Part | None] | None = None
+        self._batch: list[Part] = []
+
+    @property
+    def held_bytes(self) -> int:
+        """Estimate the memory of the last result of `next`, which a stalled consumer still holds."""
+        return sum(part.size_bytes for part in self._batch)
 
     @property
     def is_inside_large(self) -> bool:
@@ -269,6 +289,7 @@ class ChangeReader:
         """Unregister this change stream reader and release its decoder."""
         self._tail.leave(self)
         self._large = self._decoder = None
+        self._batch = []
 
     async def next(self, seconds_max: float) -> list[Part]:
         """Return the next transactions, or the next chunk of a large one, filtered to this reader's database.
@@ -282,7 +303,8 @@ class ChangeReader:
             ReadFailed: No journal member or storage node has answered.
         """
         database = self.database
-        return [part.of(database) for part in await self._next(seconds_max)]
+        self._batch = [part.of(database) for part in await self._next(seconds_max)]
+        return self._batch
 
     async def _next(self, seconds_max: float) -> list[Part]:
         """Return the next transactions, or the next part of a large one.
@@ -311,7 +333,7 @@ class ChangeReader:
     async def _read(self) -> list[Part]:
         """Read and decode from the event log for one time slice, then yield to the event loop."""
         tail = self._tail
-        began = time.monotonic()
+        began = tail.step_began = time.monotonic()
         parts = await waiting.call(self._read_large if self._large is not None else self._read_some)
         await tail.throttle(time.monotonic() - began)
         return parts
@@ -322,21 +344,26 @@ class ChangeReader:
             records += next_records(log, self.position, self._place, READ_BYTES)
         deadline = time.monotonic() + STEP_SECONDS
         parts: list[Part] = []
+        size_bytes = 0
         while records:
             for located in records[0].events():
                 event = located.event
                 if event.position < self.position:
                     continue
+                if size_bytes > BYTES_PER_PART:  # One record can hold many transactions.
+                    return parts
                 if self._decoder is None:
                     self._decoder = Decoder(
-                        self._tail.view, event.commit_ts - 1, before_images=self.before_images, tables=self.tables
-                    )
+                        self._tail.view, event.commit_ts - 1, before_images=self.before_images, tables=self.tables,
+                        pause=self._tail.pause,
+                    )  # fmt: skip
                     self._decoder.expect(lambda: (each.event for found in records for each in found.events()))
-                if event.more or len(event.writes) > WRITES_MAX:
+                if event.more or len(event.writes) > WRITES_MAX or (part := self._decoder.decode(located)) is None:
                     read = parts_of(log, event.position, self._place) if event.more else partial(iter, (located,))
                     self._large = self._decoder.decode_large(read)
                     return parts
-                parts.append(self._decoder.decode(located))
+                parts.append(part)
+                size_bytes += part.size_bytes
                 self.position = event.position + 1
             self._place = records.popleft().place
             if time.monotonic() > deadline:

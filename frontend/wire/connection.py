@@ -121,9 +121,9 @@ class PostgresConnection(asyncio.Protocol):
     __slots__ = (
         "_barrier_batch", "_barrier_error", "_blocked", "_buffer", "_buffered", "_channel", "_chunks", "_command",
         "_disconnect_grace_seconds", "_dispatching", "_ended", "_granted", "_incomplete", "_limits", "_lost", "_mode",
-        "_needed", "_output", "_output_bytes", "_position", "_reading_paused", "_reads", "_recoder", "_registry",
-        "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches", "fresh_until",
-        "loop", "session", "startup", "write_paused",
+        "_needed", "_output", "_output_bytes", "_paused_bytes", "_position", "_reading_paused", "_reads", "_recoder",
+        "_registry", "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches",
+        "fresh_until", "loop", "session", "startup", "write_paused",
     )  # fmt: skip
 
     def __init__(
@@ -141,6 +141,7 @@ class PostgresConnection(asyncio.Protocol):
         self.startup = startup
         self.loop = asyncio.get_running_loop()
         self.write_paused = False
+        self._paused_bytes = 0
         self.batches = 0
         self.fresh_until = 0.0
         self.session: Session | None = None
@@ -302,6 +303,11 @@ class PostgresConnection(asyncio.Protocol):
             self._close()
 
     @property
+    def stalled_bytes(self) -> int:
+        """Return the size of the output that waits for the client. A buffer is freed only when all of it is sent."""
+        return max(self._paused_bytes, self._transport.get_write_buffer_size()) if self.write_paused else 0
+
+    @property
     def idle(self) -> bool:
         """Check whether no message is being handled or is waiting to be handled."""
         held = self._blocked & (STOPS & ~WRITE_PAUSED) or self._mode != self._usual_mode
@@ -453,6 +459,7 @@ class PostgresConnection(asyncio.Protocol):
         """Stop dispatching and notify the session, because the client is not reading its output."""
         self._blocked |= WRITE_PAUSED
         self.write_paused = True
+        self._paused_bytes = self._transport.get_write_buffer_size()
         if self.session is not None:
             self.session.pause_writing()
 

@@ -162,6 +162,10 @@ class Connection(Protocol):
         """
 
     @property
+    def stalled_bytes(self) -> int:
+        """Return the size of the output that is in memory because the client is not reading."""
+
+    @property
     def idle(self) -> bool:
         """Check whether the server is waiting for the client, with no message in progress or buffered.
 

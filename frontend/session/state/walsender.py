@@ -17,11 +17,12 @@ import time
 from struct import Struct
 from typing import TYPE_CHECKING
 
+from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.offload.stream_catch_up import send_backlog
 from frontend.stream.lag import Lag
 from frontend.stream.pgoutput import POSTGRES_EPOCH_US, PgOutput, empty_transaction
-from frontend.stream.privileges import Permission
+from frontend.stream.privileges import Permission, require_connect
 from frontend.stream.slots import PROGRESS_SECONDS, Done, Slot, lost, removed
 from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.codec import messages
@@ -107,6 +108,11 @@ class WalSender:
     def is_at_end(self) -> bool:
         """Return whether the sender had caught up with the journal at its last read."""
         return self._follower is not None and self._follower.is_at_end
+
+    @property
+    def held_bytes(self) -> int:
+        """Estimate the memory of the decoded changes that are being sent."""
+        return 0 if self._follower is None else self._follower.held_bytes
 
     # ── calls from the session ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -277,6 +283,8 @@ class WalSender:
         role = catalogs.first.objects.get(self._role)
         if not (isinstance(role, Role) and role.login) or self._connection.startup.is_revoked():
             raise credential_revoked()
+        if (catalog := catalogs.of(self.slot.database)) is not None:
+            require_connect(Principal(catalog, self._role))
 
     def _check_client(self, now: float) -> None:
         if self._batches != self._connection.batches:

@@ -341,7 +341,7 @@ def test_clients_that_have_not_logged_in_share_a_memory_limit(server: Server) ->
             with suppress(ConnectionError):
                 clients[-1].sendall(b"\x82\xff" + size.to_bytes(8) + bytes(size))  # the frame lacks its last four bytes
         select.select(clients, [], [], 60)
-        assert "closed an unauthenticated HTTP connection" in server.log.read_text()
+        assert "closed an HTTP connection" in server.log.read_text()
 
 
 # ── Browsers ─────────────────────────────────────────────────────────────────────────────────────────────────────────

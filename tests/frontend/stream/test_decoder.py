@@ -112,10 +112,10 @@ class Journal:
         events = (located for record, _ in self.log.located(1) for located in record)
         for _, group in groupby(events, lambda located: located.event.position):
             parts = list(group)
-            if len(parts) > 1 or large:
+            if len(parts) > 1 or large or (whole := decoder.decode(parts[0])) is None:
                 yield from _up_to_last(decoder.decode_large(partial(iter, parts)))
             else:
-                yield decoder.decode(parts[0])
+                yield whole
 
     def rows(self, relation: StreamedRelation, snapshot: int) -> list[Row]:
         """Return the rows of a table in the storage view at `snapshot`."""

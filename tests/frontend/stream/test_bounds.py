@@ -1,0 +1,204 @@
+"""Bounds on what a change stream may cost its node, and on how long it may last.
+
+Goal: a small event that decodes to many bytes arrives in bounded parts, from each of which a consumer can resume. The
+node can end a consumer that holds memory or has lost CONNECT.
+
+Method: a node on a thread of this process, so that the test can call the memory guard and watch the decoder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+import time
+import urllib.request
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+
+import psycopg
+import pytest
+
+from deploy.node.server import Node
+from frontend.session.protocol.memory_pressure import end_largest
+from frontend.session.state.client import clients_of
+from frontend.stream import tail
+from frontend.stream.cursors import parse_cursor
+from frontend.wire.codec.messages import message
+from storage.before_images import BeforeImages
+from tests.deploy.data.test_retention import connect, running
+from tests.frontend.http.stream_client import Line
+from tests.frontend.http.test_webhooks import wait_for
+from tests.frontend.http.webhook_receiver import Receiver
+
+pytestmark = pytest.mark.xdist_group("stream bounds")
+
+WIDE = "repeat('x', 400000)"  # The third such row exceeds 1 MiB.
+FILL = "INSERT INTO t SELECT generate_series(1, 8)"
+ADD = f"ALTER TABLE t ADD v text DEFAULT {WIDE}"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with running(tmp_path_factory.mktemp("node"), retention_hours=1, journal_retention_hours=1) as node:
+        with connect(node) as client:
+            client.execute("CREATE PUBLICATION p FOR ALL TABLES")
+        yield node
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[psycopg.Connection[Any]]:
+    with connect(node) as client:
+        client.execute("DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, n int)")
+        yield client
+
+
+def follow(node: Node, begin: str = "now", user: str = "postgres") -> Any:
+    headers = {"Authorization": "Basic " + b64encode(f"{user}:x".encode()).decode()}
+    url = f"http://127.0.0.1:{node.http_port}/v1/stream?from={begin}"
+    return urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=60)
+
+
+def next_transaction(stream: Any) -> list[Line]:
+    lines: list[Line] = []
+    while not lines or lines[-1].get("more"):
+        if "changes" in (line := json.loads(stream.readline())):
+            lines.append(line)
+    return lines
+
+
+def stalled(port: int, request: bytes) -> socket.socket:
+    peer = socket.socket()
+    peer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    peer.settimeout(60)
+    peer.connect(("127.0.0.1", port))
+    peer.sendall(request)
+    return peer
+
+
+def read_until(peer: socket.socket, wanted: bytes) -> None:
+    received = b""
+    while wanted not in received:
+        assert (data := peer.recv(4096)), received
+        received += data
+
+
+def replicate(node: Node, user: bytes) -> socket.socket:
+    startup = message(b"_", b"\0\3\0\0user\0%b\0database\0postgres\0replication\0database\0\0" % user)[1:]
+    peer = stalled(node.pg_port, startup)
+    for command in (
+        b"CREATE_REPLICATION_SLOT %b TEMPORARY LOGICAL pgoutput\0",
+        b"START_REPLICATION SLOT %b LOGICAL 0/0 (proto_version '1', publication_names 'p')\0",
+    ):
+        read_until(peer, message(b"Z", b"I"))
+        peer.sendall(message(b"Q", command % user))
+    read_until(peer, message(b"W", bytes(3)))
+    return peer
+
+
+@pytest.mark.parametrize(
+    ("setup", "statement", "counts"),
+    [
+        (f"ALTER TABLE t ADD v text; UPDATE t SET v = {WIDE}", "DELETE FROM t", [3, 3, 2, 0]),
+        (ADD, "DELETE FROM t", [3, 3, 2, 0]),
+        (f"{ADD}, ADD UNIQUE (n)", "DELETE FROM t", [3, 3, 2, 0]),
+        (ADD, "DELETE FROM t WHERE id > 1; ALTER TABLE t DROP v, ALTER n TYPE text", [3, 3, 3, 0]),
+        (ADD, "DELETE FROM t WHERE id <= 3", [3]),
+    ],
+    ids=["before-images", "defaults", "unique", "rewrite", "fits"],
+)
+def test_parts_end_by_decoded_size(
+    node: Node, client: psycopg.Connection[Any], setup: Any, statement: Any, counts: list[int]
+) -> None:
+    client.execute(FILL)
+    client.execute(setup)
+    with follow(node) as stream:
+        client.execute(statement)
+        lines = next_transaction(stream)
+    assert [len(line["changes"]) for line in lines] == counts
+    for number, line in enumerate(lines[:-1], 1):
+        with follow(node, line["cursor"]) as stream:
+            assert next_transaction(stream) == lines[number:]
+    found = client.execute("SELECT count(*) FROM sys.journal WHERE position = %s", (lines[0]["position"],))
+    assert found.fetchone() == (sum(counts),)
+
+
+def test_webhook_messages_are_bounded(client: psycopg.Connection[Any]) -> None:
+    client.execute(f"{FILL}; {ADD}")
+    with closing(Receiver()) as receiver:
+        client.execute("SELECT sys.create_webhook('hook', %s)", (receiver.url,))
+        client.execute("DELETE FROM t")
+        wait_for(lambda: sum(each.count(b'"delete"') for each in receiver.bodies) >= 8)
+        client.execute("SELECT sys.drop_webhook('hook')")
+        assert max(each.count(b'"delete"') for each in receiver.bodies) == 3
+
+
+def test_cursors_stay_inside_a_transaction_with_more_old_rows_than_bytes(
+    node: Node, client: psycopg.Connection[Any]
+) -> None:
+    client.execute("INSERT INTO t SELECT generate_series(1, 3000)")
+    client.execute("ALTER TABLE t ADD v text DEFAULT repeat('x', 500)")
+    with follow(node) as stream:
+        client.execute("TRUNCATE t; INSERT INTO t VALUES (1); ALTER TABLE t DROP v, ALTER n TYPE text")
+        lines = next_transaction(stream)
+    cursors = [cursor.lsn for line in lines if (cursor := parse_cursor(line["cursor"]))]
+    assert cursors == sorted(set(cursors))
+    assert [change["op"] for line in lines for change in line["changes"]][-2:] == ["truncate", "insert"]
+
+
+def test_the_event_loop_runs_between_slow_reads(
+    node: Node, client: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    get, order = BeforeImages.get, list[str]()
+
+    def slow_get(images: BeforeImages, key: bytes, commit_ts: int) -> bytes | None:
+        order.append("read")
+        asyncio.get_running_loop().call_soon(order.append, "loop")
+        time.sleep(2 * tail.SLICE_SECONDS)
+        return get(images, key, commit_ts)
+
+    client.execute(FILL)
+    monkeypatch.setattr(BeforeImages, "get", slow_get)
+    with follow(node) as stream:
+        client.execute("DELETE FROM t")
+        assert len(next_transaction(stream)) == 1
+    assert order[:14] == ["read", "loop"] * 7
+
+
+@pytest.mark.parametrize("kind", ["stream", "sql", "replication"])
+def test_the_memory_guard_ends_a_stalled_consumer(node: Node, client: psycopg.Connection[Any], kind: str) -> None:
+    assert node.sql is not None
+    gateway = node.sql.gateway
+    loop = next(iter(clients_of(gateway))).connection.loop
+
+    async def relieve() -> int:
+        return end_largest(gateway, 1, {})
+
+    client.execute("INSERT INTO t VALUES (1); ALTER TABLE t ADD v text, REPLICA IDENTITY FULL")
+    client.execute("UPDATE t SET v = repeat('x', 8000000)")  # more than the kernel buffers
+    head = b" HTTP/1.1\r\nHost: localhost\r\n"
+    if kind == "stream":
+        peer = stalled(node.http_port, b"GET /v1/stream?snapshot=true%b\r\n" % head)
+    elif kind == "sql":
+        head += b"Neon-Connection-String: postgres://postgres:x@localhost/postgres\r\nContent-Length: 19\r\n"
+        peer = stalled(node.http_port, b'POST /sql%b\r\n{"query":"TABLE t"}' % head)
+    else:
+        peer = replicate(node, b"postgres")
+        client.execute("DELETE FROM t")
+    with peer:
+        read_until(peer, b"x" * 100)
+        assert asyncio.run_coroutine_threadsafe(relieve(), loop).result() == 1
+        while peer.recv(1 << 20):
+            pass
+    client.execute("SELECT 1")
+
+
+def test_streams_end_when_connect_is_revoked(node: Node, client: psycopg.Connection[Any]) -> None:
+    client.execute("CREATE ROLE eve LOGIN REPLICATION; GRANT SELECT ON t TO eve")
+    with follow(node, user="eve") as stream, replicate(node, b"eve") as peer:
+        client.execute("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC")
+        client.execute(FILL)
+        assert b"permission denied for database" in next(line for line in stream if b"heartbeat" not in line)
+        read_until(peer, b"permission denied for database")
