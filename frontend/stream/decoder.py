@@ -119,7 +119,7 @@ class Decoder:
         self._upcoming: Upcoming = tuple
         self._removed: _RemovedKeys | None = None  # set for an event older than the retention horizon
         self.tables = tables
-        self._by_prefix = self._wanted()
+        self._unwanted = self._unwanted_prefixes()
         self.before_images = before_images
 
     @property
@@ -157,7 +157,8 @@ class Decoder:
                 return None
             self._end(survey)
         else:
-            by_prefix = self._by_prefix
+            # All rows are numbered, so that a cursor means the same to a decoder with other `tables`.
+            by_prefix, unwanted = self._relations.by_prefix, self._unwanted
             rows = []
             for write in event.writes:
                 relation = by_prefix.get(write[0][:_PREFIX_LENGTH])
@@ -168,6 +169,8 @@ class Decoder:
                 elif write[0].startswith(_SILENT):
                     part.is_erasure = write[0] == ERASURE_KEY  # the last write of its transaction
                     part.is_silent = not part.is_erasure
+            if unwanted and all(relation.prefix in unwanted for relation, _ in rows):
+                rows.clear()
             if len(rows) > 1 and any(relation.unique or relation.has_unique_expression for relation, _ in rows):
                 survey = _Survey(self._relations, self._relations)
                 survey.add_writes(event.writes)
@@ -178,7 +181,8 @@ class Decoder:
                 for relation, write in rows:
                     if self._part_bytes > BYTES_PER_PART:
                         return None
-                    part.changes.append(self._change(relation, write, event.commit_ts, number))
+                    if relation.prefix not in unwanted:
+                        part.changes.append(self._change(relation, write, event.commit_ts, number))
                     number += 1
         size_bytes = end_lsn - lsn
         part.size_bytes = size_bytes if size_bytes > self._part_bytes else self._part_bytes
@@ -264,13 +268,13 @@ class Decoder:
 
     def _end(self, survey: _Survey) -> None:
         self._relations = survey.after
-        self._by_prefix = self._wanted()
+        self._unwanted = self._unwanted_prefixes()
 
-    def _wanted(self) -> dict[bytes, StreamedRelation]:
+    def _unwanted_prefixes(self) -> set[bytes]:
         by_prefix, tables = self._relations.by_prefix, self.tables
         if tables is None:
-            return by_prefix
-        return {prefix: each for prefix, each in by_prefix.items() if each.is_among(tables)}
+            return set()
+        return {prefix for prefix, each in by_prefix.items() if not each.is_among(tables)}
 
     # ── Rows ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

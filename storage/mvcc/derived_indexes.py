@@ -233,7 +233,12 @@ class Derivation:
                 if pairs := scan.fetch(wanted):
                     row_keys, values = zip(*pairs, strict=True)
                     self.read_bytes += sum(map(len, row_keys)) + sum(map(len, values))
-                    found = self._items(row_keys, [*decode(values)])
+                    try:
+                        found = self._items(row_keys, [*decode(values)])
+                    except (_Rejected, MemoryError):
+                        raise
+                    except Exception as error:  # No row, not even one of the wrong type, may make `apply` raise.
+                        raise _Rejected(f"a value has no key: {error}") from error
                     self.sorted_bytes += sum(map(len, found))
                     items += found
                 is_slow = len(pairs) < wanted and thread_time() >= deadline
@@ -255,10 +260,7 @@ class Derivation:
             for part, column in zip(recipe.parts, columns, strict=True)
         ]
         trailers = map(_TRAILER.pack, map(len, suffixes), are_unique)
-        try:
-            return [*map(b"".join, zip(repeat(self._place), *encoded, suffixes, trailers))]
-        except (struct.error, ValueError) as error:  # An event must never make `apply` raise.
-            raise _Rejected(f"a value has no key: {error}") from error
+        return [*map(b"".join, zip(repeat(self._place), *encoded, suffixes, trailers))]
 
     def _entries(self, batches: Iterator[list[bytes]]) -> Iterator[list[Write]]:
         """Turn sorted items into the entries of each step, and check that unique keys differ."""

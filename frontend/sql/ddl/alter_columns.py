@@ -259,7 +259,9 @@ def _drop_identity(environment: DdlEnvironment, oid: int, action: Action) -> Non
     if column is None:
         return
     environment.draft.put(with_column(table, msgspec.structs.replace(column, identity="", sequence=0)))
-    environment.draft.drop(column.sequence)
+    removal = Removal(environment, cascade=False)
+    removal.add(DropTarget("relation", column.sequence))
+    removal.run()
 
 
 # ── NOT NULL ────────────────────────────────────────────────────────────────────────────────────────────────────────

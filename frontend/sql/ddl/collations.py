@@ -45,7 +45,6 @@ def create_collation(environment: DdlEnvironment, node: ast.CreateCollation) -> 
         return "CREATE COLLATION"
     owner = names.current_role_oid(environment)
     draft.put(Collation(oid=draft.new_oid(), name=name.name, schema=schema.oid, owner=owner, locale=locale))
-    draft.rely_on(schema.oid)
     return "CREATE COLLATION"
 
 
@@ -148,7 +147,6 @@ def set_schema(environment: DdlEnvironment, parts: Sequence[str], name: str) -> 
         raise SqlError("0A000", "cannot move objects into or out of temporary schemas")
     if schema.oid != found.schema:
         _move(environment, replace(found, schema=schema.oid))
-        environment.draft.rely_on(schema.oid)
     return "ALTER COLLATION"
 
 

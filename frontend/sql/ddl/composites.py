@@ -56,7 +56,6 @@ def create_composite(environment: DdlEnvironment, node: ast.CreateComposite) -> 
             attributes=tuple(attributes),
         )
     )
-    draft.rely_on(schema.oid)
     return "CREATE TYPE"
 
 

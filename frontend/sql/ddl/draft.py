@@ -469,6 +469,8 @@ class CatalogDraft:
                 continue
             require_readable(item, self._base, self._node_formats)
             self.rely_on(*sorted([role for role in named_roles(item) - named_roles(old) if role >= FIRST_USER_OID]))
+            if (schema := getattr(item, "schema", 0)) != getattr(old, "schema", 0):
+                self.rely_on(schema)
             # Only DROP conflicts with the transactions that rely on a database or a role.
             changed_kind = UPDATE if isinstance(item, Database | Role) else KEY_UPDATE
             transaction.put(object_key(oid), self._encoded(item), INSERT if old is None else changed_kind)

@@ -57,7 +57,6 @@ def create_statistics(environment: DdlEnvironment, node: ast.CreateStatistics) -
         kinds=_kinds(node.kinds, parts),
     )
     environment.draft.put(made)
-    environment.draft.rely_on(schema.oid)
     environment.draft.rely_on(table.oid)
     return "CREATE STATISTICS"
 
@@ -165,7 +164,6 @@ def alter_statistics(environment: DdlEnvironment, node: ast.AlterStatistics) -> 
         if draft.catalog.members(ExtendedStatistics, schema.oid, name):
             raise SqlError("42710", f'statistics object "{name}" already exists in schema "{schema.name}"')
         draft.put(replace(found, name=name, schema=schema.oid))
-        draft.rely_on(schema.oid)
     return "ALTER STATISTICS"
 
 

@@ -50,7 +50,6 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
         raise SqlError("42501", denied, hint="Must be superuser to create this extension.")
     if "C" not in context.principal.database_privileges():
         raise SqlError("42501", denied, hint="Must have CREATE privilege on current database to create this extension.")
-    environment.draft.rely_on(schema.oid)
     owner = names.current_role_oid(environment)
     for name, _ in fact.types:
         user_types.require_free_name(environment, schema.oid, name)

@@ -78,7 +78,6 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
             oid=multirange, name=multirange_name, schema=multirange_schema.oid, owner=owner, acl=acl, range=oid,
         ),
     )  # fmt: skip
-    draft.rely_on(schema.oid, multirange_schema.oid)
     return "CREATE TYPE"
 
 

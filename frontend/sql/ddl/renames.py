@@ -264,7 +264,6 @@ def set_schema(environment: DdlEnvironment, node: ast.SetSchema) -> str:
         current = environment.draft.catalog.objects[item.oid]
         assert isinstance(current, Relation)
         _move(environment, current, msgspec.structs.replace(current, schema=schema.oid))
-    environment.draft.rely_on(schema.oid)
     return tag
 
 

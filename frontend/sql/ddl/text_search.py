@@ -56,7 +56,6 @@ def _require_free_name(environment: DdlEnvironment, item: TextSearchObject, sqls
     schema = environment.draft.catalog.objects[item.schema].name
     if objects.in_schema(environment.draft.catalog, type(item), item.schema, item.name):
         raise SqlError(sqlstate, f'{item.kind_name} "{item.name}" already exists in schema "{schema}"')
-    environment.draft.rely_on(item.schema)
 
 
 def _require_no_build(environment: DdlEnvironment, item: TextSearchObject) -> None:

@@ -145,7 +145,6 @@ def create_enum(environment: DdlEnvironment, node: ast.CreateEnum) -> str:
     owner = names.current_role_oid(environment)
     acl = initial_acl(draft.catalog, "T", owner, schema.oid)
     draft.put(EnumType(oid=oid, name=name.name, schema=schema.oid, owner=owner, acl=acl, labels=tuple(labels)))
-    draft.rely_on(schema.oid)
     return "CREATE TYPE"
 
 
@@ -243,7 +242,6 @@ def set_schema(environment: DdlEnvironment, kind: str, parts: list[str], schema_
         raise SqlError("42710", f'type "{record.name}" already exists in schema "{schema.name}"')
     require_free_name(environment, schema.oid, record.name)
     environment.draft.put(msgspec.structs.replace(record, schema=schema.oid))
-    environment.draft.rely_on(schema.oid)
 
 
 def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:

@@ -97,6 +97,8 @@ def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
     hidden = _provided(barrier.input)
     filters = [item for item in _levels(barrier) if isinstance(item, logical.Filter)]
     guards = [part for item in filters for part in walk.conjuncts(item.condition)]
+    answered = [part for node in walk.walk(planned) if isinstance(node, AccessPath) for part in node.conditions]
+    guards = [guard for guard in guards if guard not in answered]  # An equal WITH CHECK comes much later.
     order = list(_evaluated(planned))
     last = max([_place(guard, order) for guard in guards], default=0)
     for expression in order[:last]:

@@ -16,6 +16,7 @@ import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import islice
 from typing import Any
 
 import psycopg
@@ -202,3 +203,23 @@ def test_streams_end_when_connect_is_revoked(node: Node, client: psycopg.Connect
         client.execute(FILL)
         assert b"permission denied for database" in next(line for line in stream if b"heartbeat" not in line)
         read_until(peer, b"permission denied for database")
+
+
+@pytest.mark.parametrize("unique", ["", "UNIQUE"])
+def test_the_cursor_of_a_change_does_not_depend_on_the_chosen_tables(
+    node: Node, client: psycopg.Connection[Any], unique: str
+) -> None:
+    """A consumer may get a change from the shared decoder, and then resume with a decoder of its own."""
+    client.execute(
+        f"DROP TABLE IF EXISTS u; CREATE TABLE u (a int {unique}); {FILL}; INSERT INTO u VALUES (1)".encode()
+    )
+    ((begin,),) = client.execute("SELECT (pg_current_wal_lsn() - 1)::text")
+    client.execute("INSERT INTO u VALUES (2); UPDATE t SET n = 1; DELETE FROM u WHERE a = 1")
+
+    def lsns(table: str, option: str) -> list[int]:
+        with follow(node, f"{begin}&format=debezium{option}") as stream:
+            sources = (json.loads(line).get("source", {}) for line in stream)
+            return list(islice((each["lsn"] for each in sources if each.get("table") == table), 2))
+
+    filtered = [lsns(table, f"&tables={table}") for table in "tu"]
+    assert filtered == [lsns(table, "") for table in "tu"]

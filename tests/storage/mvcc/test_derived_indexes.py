@@ -175,6 +175,14 @@ def test_erasure_waits_for_a_derivation_that_has_no_entries_yet(view: StorageVie
     assert not any(b"erased value" in key for key in view.written_database().keys())  # noqa: SIM118
 
 
+@pytest.mark.parametrize("value", [encode_row(["other", 7]), b"\xc1"])
+def test_a_malformed_row_is_a_problem_and_does_not_stop_the_node(view: StorageView, value: bytes) -> None:
+    events = history(200, (ROWS + b"odd\0", value, int(WriteKind.INSERT)))
+    view.apply(events[:2])
+    stage(view, events[2:-1])
+    assert view.derivations[TXID].problem.startswith("a value has no key")
+
+
 def test_a_duplicate_is_a_problem_before_the_commit_and_damage_after_it(view: StorageView) -> None:
     events = history(200, row(b"twin\0", "v7"))
     view.apply(events[:2])
