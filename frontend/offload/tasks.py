@@ -46,6 +46,7 @@ from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import UNMETERED, Meter
 from journal.errors import NodeFatal
+from storage.encoding.rows import RecordMismatch
 from storage.waiting import STACKS_KEPT_MAX, Pending, ReadFailed, Stack, new_stack, switch_back
 
 if TYPE_CHECKING:
@@ -541,6 +542,8 @@ class TaskRunner:
             self._finish(end.error)
         except ReadFailed as failure:
             self._finish(read_error(failure))
+        except RecordMismatch as failure:
+            self._finish(SqlError(failure.sqlstate, str(failure)))
         except RecursionError:
             self._finish(SqlError("54001", "stack depth limit exceeded"))
         except NodeFatal:

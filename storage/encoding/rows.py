@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from journal.errors import BorealError
 from storage.catalog.objects import Column, Field
 from storage.catalog.type_oids import PLAIN_MULTIRANGE, PLAIN_RANGE, RECORD, form_of
 from storage.encoding.records import record_class
@@ -171,6 +172,12 @@ def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
 # therefore stored with its shape, to distinguish dimensions from elements.
 
 
+class RecordMismatch(BorealError):
+    """A composite value has other field types than the column that is to store it, because of an ALTER TYPE."""
+
+    sqlstate = "42804"
+
+
 def _record_restorer(fields: Sequence[Field]) -> Callable[[Any], Any]:
     live = [(place, restorer(field.type, field.fields)) for place, field in enumerate(fields) if not field.dropped]
     known = [field for field in fields if not field.dropped]
@@ -206,8 +213,11 @@ def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | No
         return _store_tids if form in (TID_OID, TIDARRAY_OID) else None
     parts = [None if field.dropped else (_storer(field.type, field.fields) or _itself) for field in fields]
     is_plain = all(part is _itself for part in parts)
+    types = tuple([field.type for field in fields if not field.dropped])
 
     def store(value: Any) -> Any:
+        if value is not None and value.types != types:
+            raise RecordMismatch("composite value does not match the attributes of its column")
         if value is None or is_plain:
             return value
         items = iter(value)
@@ -222,7 +232,7 @@ def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | No
             value = [item for part in value for item in part]
         return [shape, [store(item) for item in value]]
 
-    return store_records if form == RECORDARRAY_OID else None if is_plain else store
+    return store_records if form == RECORDARRAY_OID else store
 
 
 def _itself(value: Any) -> Any:

@@ -175,6 +175,24 @@ def test_a_cursor_that_outlives_a_domain_does_not_switch_it_off(boreal: Server) 
         connection.execute("DROP DOMAIN outlived")
 
 
+def test_the_rows_of_a_temporary_table_are_not_relabeled(boreal: Server, oracle: Oracle) -> None:
+    """PostgreSQL refuses the first ALTER TYPE. The second one refreshes the fields of all the session's tables."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        one, other = pair.connect().boreal, pair.connect().boreal
+        for session, sql, sqlstate in (
+            (one, "CREATE TYPE c AS (x text); CREATE TEMP TABLE t AS SELECT ROW('abc')::c AS c", None),
+            (other, "ALTER TYPE c ALTER ATTRIBUTE x TYPE int", None),
+            (one, "CREATE TYPE d AS (); ALTER TYPE d ADD ATTRIBUTE y int", None),
+            (one, "SELECT (c).x FROM t", "42804"),
+            (one, "ALTER TABLE t ALTER c TYPE c", "42804"),
+            (one, "INSERT INTO t VALUES (ROW(1))", "42804"),
+            (one, "CREATE TABLE u (c c)", None),
+            (one, "INSERT INTO u SELECT c FROM t WHERE repeat(c::text, 3000000) > ''", "42804"),
+            (one, "ALTER TABLE t ALTER c TYPE c USING ROW(1); SELECT (c).x FROM t", None),
+        ):
+            assert (session.run(sql).error or [None])[0] == sqlstate, sql
+
+
 def test_the_functions_that_check_domains_exist() -> None:
     functions.load()
     names = {signature.partition("(")[0] for signature in (*registry.SCALARS, *registry.SET_RETURNING)}

@@ -153,7 +153,7 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         plan=plan,
         columns=tuple([_described(column, binding) for column in columns]),
         command=command,
-        parameters=binding.finished_parameters(),
+        parameters=binding.finished_parameters(plan),
         relations=tuple(binding.relations.items()),
         writes=binding.writes,
         volatile=binding.volatile,

@@ -81,6 +81,15 @@ def _through_domains(binding: StatementBinding, source: int, target: int, contex
     return CastPath(source, target, "array", "i", element=CastPath(types.element(source), element, "domain", "i"))
 
 
+def needs_no_conversion(binding: StatementBinding, source: int, target: int) -> bool:
+    """Check whether every value of type `source` is also one of `target`. A polymorphic target always gives True."""
+    if target in (source, oids.ANY) or target in POLYMORPHIC:
+        return True
+    source = binding.types.base(source)[0]
+    path = cast_path(binding, source, target, "i")
+    return source == target or (path is not None and path.method == "binary")
+
+
 def can_coerce(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> bool:
     """Check whether type `source` can be cast to `target` in an implicit, assignment or explicit `context`.
 

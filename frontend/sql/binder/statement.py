@@ -249,6 +249,7 @@ class StatementBinding:
         self.context = context
         self.literal_context = LiteralContext(context, catalog)
         self.lifted = lifted
+        self._untyped_uses: list[int] = []
         self.types = Types(catalog)
         # Use a domain's base type, so that its constraints are checked where the value is used, even for NULL.
         self.parameters = [0 if oid == oids.UNKNOWN else self.types.base(oid)[0] for oid in parameter_types]
@@ -488,6 +489,8 @@ class StatementBinding:
         else:
             self._extend_parameters(node.number)
         known = self.parameters[node.number - 1]
+        if not known and node.lifted is None:
+            self._untyped_uses.append(node.number)
         return logical.ParameterRef(type=known or oids.UNKNOWN, number=node.number, position=node.position)
 
     def _extend_parameters(self, number: int) -> None:
@@ -509,17 +512,27 @@ class StatementBinding:
             )
         return replace(reference, type=target, typmod=typmod)
 
-    def finished_parameters(self) -> tuple[int, ...]:
+    def finished_parameters(self, plan: logical.Plan) -> tuple[int, ...]:
         """Return the final type OIDs of all parameters.
 
         An untyped parameter becomes text if it stands for a literal that was extracted for plan caching. Any other
-        untyped parameter raises 42P18.
+        untyped parameter raises 42P18. A reference that `plan` leaves untyped is read as text, so it raises 42P08 if
+        a later one gave the parameter another type.
         """
         for place, oid in enumerate(self.parameters):
             if oid == 0:
                 if not self.lifted:
                     raise SqlError("42P18", f"could not determine data type of parameter ${place + 1}")
                 self.parameters[place] = oids.TEXT
+        if len(set(self._untyped_uses)) < len(self._untyped_uses):
+            for item in walk(plan):
+                if (
+                    isinstance(item, logical.ParameterRef)
+                    and item.type == oids.UNKNOWN
+                    and self.parameters[item.number - 1] != oids.TEXT
+                ):
+                    message = f"could not determine data type of parameter ${item.number}"
+                    raise SqlError("42P08", message, position=item.position or None)
         return tuple(self.parameters)
 
 

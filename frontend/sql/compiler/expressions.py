@@ -33,6 +33,7 @@ from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.executor import array_assignment, values
 from frontend.sql.functions.json_assignment import assign_member
 from frontend.sql.functions.json_construction import BUILDERS
+from frontend.sql.functions.record_columns import checked_field
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
@@ -770,7 +771,8 @@ class Expressions:
 
     def _field(self, expression: logical.FieldSelect, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)
-        result = self.strict([operand], lambda codes: f"{codes[0]}[{expression.index}]", [1], False)
+        select, field = self.module.bind(checked_field, "field"), f"{expression.index}, {expression.type}"
+        result = self.strict([operand], lambda codes: f"{select}({codes[0]}, {field})", [1], False)
         return result._replace(nullable=True)
 
     def _subscript(self, expression: logical.Subscript, scope: Scope) -> Binding:

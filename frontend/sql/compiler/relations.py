@@ -285,9 +285,11 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
 
 
 def _checked_rows(pipe: Pipeline, call: logical.Expression, rows: str) -> str:
-    """Check the rows of unnest against a column definition list. Other functions with such a list are passed it."""
-    if not isinstance(call, logical.SetReturningCall) or (call.signature, call.type) != (UNNEST, oids.RECORD):
+    """Check the rows of a function against the columns into which they are expanded."""
+    if not isinstance(call, logical.SetReturningCall) or not call.columns:
         return rows
+    if call.type == oids.RECORD and call.signature != UNNEST and not is_routine(call.proc_oid):
+        return rows  # The built-in function has fixed columns, or is passed the column definition list.
     wanted = tuple([column.type for column in call.columns])
     check = f"{pipe.module.bind(checked_record, 'checked_record')}, {pipe.function.need('context')}, {wanted}"
     return f"{pipe.module.bind(map, 'map')}({pipe.module.bind(partial, 'partial')}({check}), {rows})"

@@ -14,7 +14,7 @@ from frontend.access.privileges import denied
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import parse_boolean
-from frontend.sql.binder.coercion import cast_path
+from frontend.sql.binder.coercion import needs_no_conversion
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.resolution import find_function, visible_functions
 from frontend.sql.binder.statement import StatementBinding
@@ -88,7 +88,8 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
             raise invalid(f"aggregate transition data type cannot be {binding.types.name(state)}")
         require_inferable(binding.types, state, inputs, "transition")
         step = chosen(f"{mode}sfunc", [state, *inputs], state)[0]
-        if f"{mode}initcond" not in texts and step.is_strict and not (inputs and _is_binary(binding, inputs[0], state)):
+        takes_first = inputs and needs_no_conversion(binding, inputs[0], state)
+        if f"{mode}initcond" not in texts and step.is_strict and not takes_first:
             raise invalid(
                 "must not omit initial value when transition function is strict and transition type is not compatible "
                 "with input type"
@@ -100,6 +101,7 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
             raise invalid("strictness of aggregate's forward and inverse transition functions must match")
         extra = inputs if f"{mode}finalfunc_extra" in texts else []
         results.append(chosen(f"{mode}finalfunc", [state, *extra])[1] if f"{mode}finalfunc" in options else state)
+    require_inferable(binding.types, results[0], inputs)
     if results[-1] != results[0]:
         plain, moving = map(binding.types.name, results)
         raise invalid(
@@ -152,14 +154,6 @@ def _name(value: ast.TypeName | str | None) -> ast.TypeName:
     return value if isinstance(value, ast.TypeName) else ast.TypeName([value or ""])
 
 
-def _is_binary(binding: StatementBinding, source: int, target: int) -> bool:
-    """Check whether values of one type can be passed as another without conversion."""
-    if source == target or target == oids.ANY or POLYMORPHIC & {source, target}:
-        return True
-    path = cast_path(binding, source, target, "i")
-    return path is not None and path.method == "binary"
-
-
 def _support_function(
     environment: DdlEnvironment, binding: StatementBinding, parts: Sequence[str], given: Sequence[int]
 ) -> tuple[Proc, int]:
@@ -180,8 +174,11 @@ def _support_function(
     if POLYMORPHIC.isdisjoint(given):
         declared, result = unify(binding, given, declared, result)
     elif result in POLYMORPHIC:
+        concrete = [oids.UNKNOWN if oid in POLYMORPHIC else oid for oid in given]
+        loose = [oids.ANYELEMENT if oid == oids.ANYENUM else oid for oid in declared]  # anyenum refuses unknown
+        result = unify(binding, concrete, loose, result, deciding=True)[1]
         result = dict(zip(declared, given, strict=True)).get(result, result)
-    if not all(_is_binary(binding, *pair) for pair in zip(given, declared, strict=True)):
+    if not all(needs_no_conversion(binding, *pair) for pair in zip(given, declared, strict=True)):
         shown = shown_signature(environment, parts, declared)
         raise SqlError("42804", f"function {shown} requires run-time type coercion")
     if not environment.context.principal.may_execute(proc.oid):

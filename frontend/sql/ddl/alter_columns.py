@@ -487,7 +487,7 @@ def _with_missing(table: Table, before: Column) -> tuple[Column, ...]:
 
 def _same_storage(before: Column, after: Column) -> bool:
     """Check whether stored values and index entries of the old type are also valid for the new type."""
-    if (before.collation, before.locale) != (after.collation, after.locale):
+    if (before.collation, before.locale, before.fields) != (after.collation, after.locale, after.fields):
         return False
     text = (oids.TEXT, oids.VARCHAR)
     if before.type in text and after.type in text:

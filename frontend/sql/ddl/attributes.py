@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.sql.binder.types import Types
-from storage.catalog.objects import Column, CompositeType, Table
+from storage.catalog.objects import Column, CompositeType, Field, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -41,7 +41,20 @@ def refresh_column_fields(environment: DdlEnvironment) -> None:
     types = Types(draft.catalog)
     for table in list(draft.catalog.objects.values()):
         if isinstance(table, Table) and any(column.fields for column in table.columns):
-            draft.put(msgspec.structs.replace(table, columns=_with_fields(types, table.columns)))
+            pairs = zip(table.columns, _with_fields(types, table.columns), strict=True)
+            columns = tuple([new if _keeps_types(old.fields, new.fields) else old for old, new in pairs])
+            draft.put(msgspec.structs.replace(table, columns=columns))
+
+
+def _keeps_types(old: tuple[Field, ...], new: tuple[Field, ...]) -> bool:
+    """Check whether values stored with the fields `old` can be decoded with `new`.
+
+    They cannot after an ALTER ATTRIBUTE … TYPE that did not see the table, such as another session's temporary one.
+    """
+    return len(old) <= len(new) and all(
+        other.dropped or (one.type == other.type and _keeps_types(one.fields, other.fields))
+        for one, other in zip(old, new, strict=False)
+    )
 
 
 def _with_fields(types: Types, columns: tuple[Column, ...]) -> tuple[Column, ...]:

@@ -11,7 +11,8 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.functions.hashing import hash_text, hash_text_extended
 from frontend.sql.functions.json_construction import field_names, json_string
-from frontend.sql.functions.json_records import columns_of_row_type, record_of
+from frontend.sql.functions.json_records import columns_of_row_type, in_domain, record_of
+from frontend.sql.functions.record_columns import checked_field
 from frontend.types import oids
 from frontend.types.arrays import flatten, map_elements
 from frontend.types.hstore import hstore_of, json_text, members
@@ -209,11 +210,11 @@ def populate_record(
             item = entry.input(text, typmod, context)
             row.append(entry.apply_typmod(item, typmod, False) if typmod >= 0 else item)
         elif name not in given and base is not None:
-            row.append(base[place])
+            row.append(checked_field(base, place, oid))
         else:
             is_domain = isinstance(context.catalog.user_type(oid), Domain)
             row.append(checked_in_domain(oid, None, context) if is_domain else None)
-    return record_of(columns, row)
+    return in_domain(context, argument_types[0], record_of(columns, row))
 
 
 # ── JSON ────────────────────────────────────────────────────────────────────────────────────────────────────────────

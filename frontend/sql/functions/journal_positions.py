@@ -12,6 +12,8 @@ from typing import Any
 
 from frontend.builtin.registry import scalar, set_returning
 from frontend.evaluation.context import Context
+from frontend.types import oids
+from storage.encoding.records import record_class
 
 _CONTROL_VERSION = 1300
 _CATALOG_VERSION = 202307071
@@ -60,7 +62,7 @@ def pg_walfile_name(context: Context, lsn: int) -> str:
 
 @scalar("pg_walfile_name_offset(pg_lsn)", context=True)
 def pg_walfile_name_offset(context: Context, lsn: int) -> tuple[str, int]:
-    return pg_walfile_name(context, lsn), lsn & ((1 << _SEGMENT_BITS) - 1)
+    return record_class((oids.TEXT, oids.INT4))((pg_walfile_name(context, lsn), lsn & ((1 << _SEGMENT_BITS) - 1)))
 
 
 @set_returning("pg_walfile_name_offset(pg_lsn)", context=True)

@@ -114,11 +114,12 @@ class _Array:
         return f'See the value of key "{self.key}".' if self.key else None
 
 
-def _row(context: Context, text: str, columns: Sequence[Column], base: Sequence[Any] | None) -> tuple[Any, ...]:
+def _row(context: Context, text: str, columns: Sequence[Column], base: tuple[Any, ...] | None) -> tuple[Any, ...]:
     kind = kind_of(text)
     if kind != "object":
         what = "an array" if kind == "array" else "a scalar"
         raise SqlError("22023", f"cannot call populate_composite on {what}")
+    checked_record(context, tuple([oid for _, oid, _ in columns]), base)
     given = {key: text[start:end] for key, (start, end) in members(text)}
     return tuple(
         _value(context, given.get(name, "null"), oid, typmod, name, None if base is None else base[place])
@@ -129,7 +130,7 @@ def _row(context: Context, text: str, columns: Sequence[Column], base: Sequence[
 
 
 def _rows(
-    context: Context, text: str, columns: Sequence[Column], base: Sequence[Any] | None, function: str
+    context: Context, text: str, columns: Sequence[Column], base: tuple[Any, ...] | None, function: str
 ) -> Iterable[tuple[Any, ...]]:
     kind = kind_of(text)
     if kind != "array":
@@ -230,7 +231,7 @@ def _make_populate(prefix: str, extra: str, checked: Callable[[str], str]) -> No
         if document is None:
             return base
         row = record_of(columns, _row(context, checked(document).strip(), columns, base))
-        return _in_domain(context, argument_types[0], row)
+        return in_domain(context, argument_types[0], row)
 
     def populate_recordset(
         context: Context,
@@ -246,7 +247,7 @@ def _make_populate(prefix: str, extra: str, checked: Callable[[str], str]) -> No
         if document is None:
             return
         for values in _rows(context, checked(document), columns, base, f"{prefix}_populate_recordset"):
-            yield _in_domain(context, argument_types[0], record_of(columns, values))
+            yield in_domain(context, argument_types[0], record_of(columns, values))
 
     def populated_row(*arguments: Any, **types: Any) -> Iterable[tuple[Any, ...]]:
         row = populate_record(*arguments, **types)
@@ -258,7 +259,8 @@ def _make_populate(prefix: str, extra: str, checked: Callable[[str], str]) -> No
     set_returning(f"{prefix}_populate_recordset{arguments}", context=True, typed=True, columns=True)(populate_recordset)
 
 
-def _in_domain(context: Context, oid: int, row: tuple[Any, ...]) -> tuple[Any, ...]:
+def in_domain(context: Context, oid: int, row: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return a row of the type `oid`, after checking its constraints if that is a domain."""
     checked: tuple[Any, ...] = row
     if isinstance(context.catalog.user_type(oid), Domain):
         checked = checked_in_domain(oid, row, context)

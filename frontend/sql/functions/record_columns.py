@@ -1,4 +1,8 @@
-"""The check of a record against the column definition list of a built-in function in FROM."""
+"""Checks of a record against the fields that a statement expects.
+
+Only the types that a record carries are reliable. Its declared type may be `record`, or a row type that DDL has changed
+since the value was made or the statement was bound. Code that reads fields by position must therefore check them.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +12,17 @@ from typing import Any
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
+from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.records import field_types
+
+
+def checked_field(row: tuple[Any, ...], place: int, wanted: int) -> Any:
+    """Return the field with this 0-based index. Raise 42804 unless it has the type `wanted`."""
+    given = field_types(row)
+    if place >= len(given) or (given[place] != wanted and (given[place], wanted) != (oids.UNKNOWN, oids.TEXT)):
+        raise SqlError("42804", f"attribute {place + 1} has wrong type")
+    return row[place]
 
 
 def checked_record(context: Context, wanted: Sequence[int], row: tuple[Any, ...] | None) -> tuple[Any, ...] | None:

@@ -6,7 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.lookup import function_by_oid
+from frontend.errors import SqlError
 from frontend.sql.binder.calls import concrete_type, convert_arguments
+from frontend.sql.binder.coercion import needs_no_conversion
 from frontend.sql.binder.operations import call
 from frontend.sql.binder.resolution import Candidate
 from frontend.sql.compiler.row_writer import expression_function
@@ -48,7 +50,10 @@ class _Accumulator:
 
 
 def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
-    """Compile an aggregate into a function that returns a new accumulator."""
+    """Compile an aggregate into a function that returns a new accumulator.
+
+    The checks of CREATE AGGREGATE are repeated: only now are the types concrete, and a function may have become strict.
+    """
     binding, support, options = types.binding, dict(routine.support), dict(routine.options)
     check_functions(context, {support[name] for name in ("sfunc", "finalfunc") if name in support}, routine.owner)
     given = [column.type for column in types.parameters]
@@ -58,16 +63,28 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
         for number, oid in enumerate([state_type, *given])
     ]
 
-    def compiled(name: str, parameters: Sequence[logical.ColumnRef], extra: Sequence[int] = ()) -> Callable[..., Any]:
+    def require(source: int, target: int) -> None:
+        if not needs_no_conversion(binding, source, target):
+            names = f"{binding.types.name(source)} instead of {binding.types.name(target)}"
+            raise SqlError("42804", f"aggregate {routine.name} computes type {names}")
+
+    def compiled(
+        name: str, wanted: int, parameters: Sequence[logical.ColumnRef], extra: Sequence[int] = ()
+    ) -> Callable[..., Any]:
         proc = function_by_oid(context.definitions, support[name])
         arguments = [*parameters, *[logical.Constant(type=oid, value=None) for oid in extra]]
         converted, result = convert_arguments(binding, Candidate(proc, proc.argument_types), arguments)
+        require(result, wanted)
         return expression_function(call(binding, proc, result, converted), *parameters)
 
-    step = compiled("sfunc", columns)
+    step = compiled("sfunc", state_type, columns)
     extra = given if "finalfunc_extra" in options else ()
-    final = compiled("finalfunc", columns[:1], extra) if "finalfunc" in support else None
+    final = compiled("finalfunc", types.result, columns[:1], extra) if "finalfunc" in support else None
+    if final is None:
+        require(state_type, types.result)
     is_strict = function_by_oid(context.definitions, support["sfunc"]).is_strict
     initial = binding.literal(state_type, options["initcond"]) if "initcond" in options else None
+    if is_strict and initial is None and not (given and needs_no_conversion(binding, given[0], state_type)):
+        raise SqlError("42P13", f"aggregate {routine.oid} needs to have compatible input type and transition type")
     binding.check_literals()
     return lambda session, context, arguments: _Accumulator(context, step, final, is_strict, initial)

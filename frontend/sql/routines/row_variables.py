@@ -48,8 +48,9 @@ def _reshaped(context: Context, before: Types, type_oid: int, value: Any) -> Any
     old, new = [each for each in old if not each.dropped], [each for each in new if not each.dropped]
     record = record_class_for(new)
     is_changed = [(each.number, each.type) for each in old] != [(each.number, each.type) for each in new]
-    if len(value) != len(old) or (is_changed and (value.names, value.types) == (record.names, record.types)):
-        return value  # The statement that met the change has assigned it.
+    was_current = value.types == tuple([each.type for each in old])
+    if not was_current or (is_changed and (value.names, value.types) == (record.names, record.types)):
+        return value  # The statement that met the change has assigned it, or it predates `before`.
     fields = {column.number: (column, item) for column, item in zip(old, value, strict=True)}
     items = []
     for column in new:
