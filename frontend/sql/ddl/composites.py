@@ -24,6 +24,7 @@ from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.sql.parser import ast
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, CompositeType, Domain, Table, UserMultirange, UserRange
+from storage.catalog.references import ValueReference, definitions_of, references_of
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -143,7 +144,7 @@ def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.Att
 
 
 def _require_unused(environment: DdlEnvironment, record: CompositeType) -> None:
-    """Raise 0A000 if a table column stores values of the type, directly or nested in another type."""
+    """Raise 0A000 if a column or a stored literal has values of the type, directly or nested in another type."""
     catalog = environment.draft.catalog
     for table in catalog.objects.values():
         if isinstance(table, Table):
@@ -153,6 +154,10 @@ def _require_unused(environment: DdlEnvironment, record: CompositeType) -> None:
                         "0A000",
                         f'cannot alter type "{record.name}" because column "{table.name}.{column.name}" uses it',
                     )
+    for item in catalog.objects.values():
+        for each in [each for definition in definitions_of(item) for each in references_of(definition.stored)]:
+            if isinstance(each, ValueReference) and _holds(catalog, each.type, record):
+                raise SqlError("0A000", f'cannot alter type "{record.name}" because a literal in "{item.name}" uses it')
 
 
 def _holds(catalog: Catalog, oid: int, record: CompositeType) -> bool:
