@@ -41,6 +41,8 @@ CATALOG_STORAGE_ID = 1
 SEQUENCE_STORAGE_ID = 2
 STATISTICS_STORAGE_ID = 3
 FIRST_USER_STORAGE_ID = 1000
+INDEX_ID_MAX = 0xFFFD
+"""Keys have 16 bits for it. An index may also use the next id, and the last one holds temporary statistics."""
 
 FIRST_TEMPORARY_OID = 0x70000000
 """First OID of temporary objects, which are visible only to the session that created them."""
@@ -225,7 +227,8 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     @property
     def index_ids(self) -> range:
         """Return the index ids under which the index stores anything."""
-        return range(self.index_id, self.index_id + 1 + self.has_entry_lists)
+        # Earlier builds could commit an empty index whose id does not fit into a key.
+        return range(self.index_id, min(self.index_id + 1 + self.has_entry_lists, 1 << 16))
 
     @property
     def entry_order(self) -> list[int]:

@@ -127,6 +127,17 @@ def test_revoking_connect_does_not_open_earlier_history(boreal: Server, oracle: 
         assert reader.run(past).sqlstate == "42501"
 
 
+def test_the_parameters_of_a_utility_statement_keep_their_types(boreal: Server, oracle: Oracle) -> None:
+    """Otherwise a portal that was bound earlier would pass its text as an integer."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        for session in pair.connect():
+            client = session.connection.pgconn
+            client.exec_(b"BEGIN; CREATE TEMP TABLE t (a text)")
+            client.prepare(b"s", b"DECLARE c CURSOR FOR SELECT coalesce(a, $1) FROM t")
+            client.exec_(b"ALTER TABLE t ALTER a TYPE int USING NULL")
+            assert client.exec_prepared(b"s", [b"1"]).error_field(ord("C")) == b"42804"
+
+
 def test_a_forked_worker_undoes_the_same_settings_as_the_node(boreal: Server, oracle: Oracle) -> None:
     """After a referential action, Boreal computes the old partition key again, and undoes the settings of that."""
     with Pair(boreal.dsn, oracle.dsn) as pair:

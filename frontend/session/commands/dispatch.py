@@ -334,6 +334,7 @@ def _execute_plan(client: Client, prepared: PreparedStatement, node: ast.Execute
     if planned is None:
         raise unsupported("EXECUTE of an empty statement")
     values = client.statements.for_plan(prepared, _values(client, prepared, node))
+    planned = client.statements.plan(prepared) or planned  # An argument may have changed the role or the schema.
     return (yield from _run_prepared(client, planned, values))
 
 

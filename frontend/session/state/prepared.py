@@ -264,11 +264,12 @@ class Statements:
             query = node.query
         elif isinstance(node, ast.Call):
             query = ast.query_of_call(node)
+        types = statement.parameters or statement.declared  # A portal may already hold values of these types.
         if isinstance(query, ast.AsOfQuery):
             with as_of.planning_at(self._context, query.as_of):
-                return self._gateway.plan_node(self._context, query.query, statement.declared, runs=False).parameters
+                return self._gateway.plan_node(self._context, query.query, types, runs=False).parameters
         if isinstance(query, PLANNABLE):
-            return self._gateway.plan_node(self._context, query, statement.declared, runs=False).parameters
+            return self._gateway.plan_node(self._context, query, types, runs=False).parameters
         return statement.declared
 
     def _plan_as_of(self, statement: PreparedStatement, node: ast.AsOfQuery) -> PlannedStatement:

@@ -99,8 +99,10 @@ def alter_composite(environment: DdlEnvironment, node: ast.AlterComposite) -> st
             raise not_owner("table", record.name)  # PostgreSQL reports a composite type as a table here.
         attributes = _altered(environment, record, action)
         if attributes is not None:
-            if any(_holds(environment.draft.catalog, each.type, record) for each in attributes if not each.dropped):
+            contained = _types_in(environment.draft.catalog, [each.type for each in attributes if not each.dropped])
+            if record.oid in contained:
                 raise SqlError("42P16", f"composite type {record.name} cannot be made a member of itself")
+            environment.draft.rely_on(*sorted(contained))  # A concurrent change of one could close a cycle.
             environment.draft.put(msgspec.structs.replace(record, attributes=tuple(attributes)))
             refresh_column_fields(environment)
     return "ALTER TYPE"
@@ -149,24 +151,27 @@ def _require_unused(environment: DdlEnvironment, record: CompositeType) -> None:
     for table in catalog.objects.values():
         if isinstance(table, Table):
             for column in table.columns:
-                if not column.dropped and _holds(catalog, column.type, record):
+                if not column.dropped and record.oid in _types_in(catalog, [column.type]):
                     raise SqlError(
                         "0A000",
                         f'cannot alter type "{record.name}" because column "{table.name}.{column.name}" uses it',
                     )
     for item in catalog.objects.values():
         for each in [each for definition in definitions_of(item) for each in references_of(definition.stored)]:
-            if isinstance(each, ValueReference) and _holds(catalog, each.type, record):
+            if isinstance(each, ValueReference) and record.oid in _types_in(catalog, [each.type]):
                 raise SqlError("0A000", f'cannot alter type "{record.name}" because a literal in "{item.name}" uses it')
 
 
-def _holds(catalog: Catalog, oid: int, record: CompositeType) -> bool:
-    """Check whether the type `oid` is the composite type `record` or contains it."""
-    match catalog.user_type(oid):
-        case CompositeType() as found:
-            return found is record or any(
-                _holds(catalog, item.type, record) for item in found.attributes if not item.dropped
-            )
-        case Domain(type=inner) | UserRange(subtype=inner) | UserMultirange(range=inner):
-            return _holds(catalog, inner, record)
-    return False
+def _types_in(catalog: Catalog, given: list[int]) -> set[int]:
+    """Return the user-defined types among `given`, and those that they contain at any depth."""
+    found, todo = set(), given[:]
+    while todo:
+        if (item := catalog.user_type(todo.pop())) is None or item.oid in found:
+            continue
+        found.add(item.oid)
+        match item:
+            case CompositeType():
+                todo += [each.type for each in item.attributes if not each.dropped]
+            case Domain(type=inner) | UserRange(subtype=inner) | UserMultirange(range=inner):
+                todo.append(inner)
+    return found

@@ -69,6 +69,7 @@ from storage.catalog.objects import (
     FIRST_TEMPORARY_OID,
     FIRST_USER_OID,
     FIRST_USER_STORAGE_ID,
+    INDEX_ID_MAX,
     TEMPLATE0_OID,
     TEMPLATE1_OID,
     CatalogObject,
@@ -84,6 +85,7 @@ from storage.catalog.objects import (
     Table,
     UserType,
     View,
+    decode_object,
     encode_object,
     is_temporary,
 )
@@ -452,6 +454,9 @@ class CatalogDraft:
             if old == item:
                 continue
             assert not isinstance(item, _IN_DATABASES) or item.database == before.database_oid
+            if isinstance(item, Index) and item.index_id > INDEX_ID_MAX:
+                message = f"indexes cannot be created or rebuilt more than {INDEX_ID_MAX} times on one table"
+                raise SqlError("54000", message, hint="Copy the rows to a new table.")
             changed[oid] = item
             if is_temporary(oid):
                 transaction.catalog_changes.add(oid)
@@ -484,6 +489,7 @@ class CatalogDraft:
 
     def _encoded(self, item: CatalogObject) -> bytes:
         record = encode_object(item)
+        decode_object(record)  # Only decoding checks the fields. It must fail here, and not in `apply` on every node.
         total = self._bytes + len(record) - self._record_bytes.get(item.oid, 0)
         if total > CHANGED_BYTES_MAX:
             message = f"the definitions that one transaction changes cannot exceed {CHANGED_BYTES_MAX >> 20} MB"

@@ -31,6 +31,7 @@ from frontend.types.interval import interval_key
 from frontend.types.numeric import format_numeric, parse_numeric
 from frontend.types.registry import format_type, type_by_oid
 from storage.catalog.objects import Role
+from storage.encoding.records import record_class
 
 # ── the session ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -270,9 +271,8 @@ def pg_input_is_valid(context: Context, text: str, type_text: str) -> bool:
 def pg_input_error_info(context: Context, text: str, type_text: str) -> tuple[str | None, ...]:
     """Return (message, detail, hint, sql_error_code), all NULL for valid input."""
     error = _input_error(context, text, type_text)
-    if error is None:
-        return (None, None, None, None)
-    return (error.message, error.detail, error.hint, error.sqlstate)
+    record = record_class((oids.TEXT,) * 4, ("message", "detail", "hint", "sql_error_code"))
+    return record((None,) * 4 if error is None else (error.message, error.detail, error.hint, error.sqlstate))
 
 
 @set_returning("pg_input_error_info(text,text)", context=True)

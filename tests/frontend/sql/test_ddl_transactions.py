@@ -14,7 +14,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl.draft import STRIDE, IdentifierAllocator
 from frontend.types.collations import initial_locale
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Table
+from storage.catalog.objects import Index, Table
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 
@@ -70,6 +70,34 @@ def test_rollback_to_savepoint_restores_the_draft(node: Node) -> None:
     columns = "select attname from pg_attribute where attrelid = '{}'::regclass and attnum > 0"
     assert session.execute(columns.format("kept")) == [["a"]]
     assert session.execute(columns.format("gone")) == [["c"]]
+
+
+def test_index_ids_are_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("frontend.sql.ddl.draft.INDEX_ID_MAX", 2)
+    session = TestSession(node)
+    for sql in ("create table t (a int)", "create index i on t (a)", "drop index i", "create index i on t (a)"):
+        session.execute(sql)
+    with pytest.raises(SqlError, match="more than 2 times"):
+        session.execute("create index j on t (a)")
+    session.execute("drop index i")
+    assert not Index(oid=1, name="stored by an earlier build", schema=1, table=1, index_id=1 << 16, key=()).index_ids
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("alter type a add attribute x db", "alter type b add attribute x da"),
+        ("drop schema s", "alter extension pg_trgm set schema s"),
+    ],
+)
+def test_concurrent_ddl_leaves_no_cycle_and_no_orphan(node: Node, first: str, second: str) -> None:
+    one, other = TestSession(node), TestSession(node)
+    for what in ("type a as ()", "type b as ()", "domain da a", "domain db b", "schema s", "extension pg_trgm"):
+        one.execute(f"create {what}")
+    other.begin()
+    other.execute(second)
+    one.execute(first)
+    conflict(other)
 
 
 def test_concurrent_tables_with_the_same_name_conflict(node: Node) -> None:
