@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import gc
 import importlib
+import logging
 import ssl
 from collections.abc import Callable, Coroutine, Iterator
 from functools import cached_property
@@ -16,6 +17,9 @@ from deploy.config import Config, ConfigError
 from deploy.data.disk_space import DiskSpace
 from deploy.node.memory import MemoryGuard
 from journal.environment import Environment
+from journal.errors import BorealError
+
+RESTART_SECONDS = 60.0
 
 HOUR_US = 3_600_000_000
 
@@ -60,6 +64,22 @@ class NodeContext:
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.fail(error)
+
+
+async def keep_running(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Run a periodic task without which the node can serve, and start it again after an internal error.
+
+    Such a task reads every role's objects, and one that it cannot handle must not stop all nodes at every start.
+    Damage and I/O errors are raised.
+    """
+    while True:
+        try:
+            return await work()
+        except (BorealError, OSError):
+            raise
+        except Exception:
+            logging.getLogger(__name__).exception("a background task failed with an internal error")
+            await asyncio.sleep(RESTART_SECONDS)
 
 
 async def load_module(module: str) -> None:

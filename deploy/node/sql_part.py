@@ -24,7 +24,7 @@ from deploy.config import Config, ConfigError
 from deploy.data.view_consumer import COLUMNS_NAME
 from deploy.monitoring.status import NodeStatus
 from deploy.node.auth_config import read_mappings, read_rules
-from deploy.node.context import load_module, naming
+from deploy.node.context import keep_running, load_module, naming
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.node.journal_part import JournalPart
 from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE
@@ -339,8 +339,8 @@ class SqlPart(ABC):
         if gateway.stream is not None:
             spawn(self._send_webhooks(gateway, gateway.stream))
         spawn(self._periodic_cleanup(gateway))
-        spawn(self._analyze(gateway))
-        spawn(self._usage_saver.run())
+        spawn(keep_running(lambda: self._analyze(gateway)))
+        spawn(keep_running(self._usage_saver.run))
         if self._job_lease is not None:
             spawn(self._job_lease.run())
 

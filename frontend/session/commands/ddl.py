@@ -18,6 +18,7 @@ from frontend.gateway.index_derivation import derive_index
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
 from frontend.settings.settings import split_identifiers
+from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import (
     aggregates,
@@ -205,8 +206,8 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.Truncate: truncate.truncate,
 }
 
-_RUN_QUERIES = (ast.CreateTable, ast.CreateMaterializedView, ast.RefreshMaterializedView, ast.Truncate)
-"""The statements whose functions and triggers may run DDL on other tables."""
+_RUN_QUERIES = (ast.CreateMaterializedView, ast.RefreshMaterializedView, ast.Truncate)
+"""The statements whose functions and triggers may run DDL on other tables, as may those of CREATE TABLE AS."""
 
 _ON_PRIVILEGES = (
     ast.Grant, ast.GrantRole, ast.IamGrant, ast.AlterDefaultPrivileges, ast.CreateRole, ast.AlterRole,
@@ -266,10 +267,22 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         for oid in draft.touched[start:]:  # CASCADE may have dropped a column of a primary key.
             if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:
                 yield from table_rewrite.release_row_key(environment, table)
-        definitions.add_references(environment, before, list(dict.fromkeys(draft.touched[start:])))
+        touched = list(dict.fromkeys(draft.touched[start:]))
+        definitions.add_references(environment, before, touched)
+        _require_complete(draft, touched)
     finally:
         del draft.touched[start:]
     return tag
+
+
+def _require_complete(draft: CatalogDraft, touched: list[int]) -> None:
+    """Raise XX000 if a changed table lists an object that does not exist. No node could work with such a catalog."""
+    objects = draft.catalog.objects
+    for table in map(objects.get, touched):
+        if isinstance(table, Table):
+            for oid in (table.schema, table.parent, *table.indexes, *[each.table for each in table.partitions]):
+                if oid and oid not in objects:
+                    raise SqlError("XX000", f'table "{table.name}" would refer to the missing object {oid}')
 
 
 def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
@@ -321,9 +334,11 @@ def execute_ddl(
     """Run a DDL statement in a session and return its command tag."""
     _require_alone(client, statement)
     block = client.block
-    if block.refuses_ddl:  # The enclosing statement would write the catalog records that it has read before.
-        raise unsupported("DDL in a function that an index, a constraint or ALTER TABLE calls")
-    block.refuses_ddl = not isinstance(statement, _RUN_QUERIES)
+    # The enclosing statement would go on with the catalog records that it has read before.
+    if block.refuses_ddl or is_checking_domain():
+        raise unsupported("DDL in a function that a domain or another DDL statement calls")
+    has_query = isinstance(statement, ast.CreateTable) and statement.query is not None
+    block.refuses_ddl = not (has_query or isinstance(statement, _RUN_QUERIES))
     steps = (_run_strictly if client.gateway.profile.is_strict else run_statement)(environment, statement)
     try:
         while True:

@@ -141,6 +141,7 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     alias = item.alias.name if item.alias is not None else node.name
     variables = None if binding.view_depth or node.schema is not None else binding.variables
     if variables is not None and node.name in variables.transition_tables:
+        binding.calls_routines = True  # A cursor must read the rows at OPEN. Another trigger may be running at FETCH.
         table: Any = TransitionTable(node.name, binding.catalog.table(variables.relation))
         return _bind_virtual(query, table, alias, None, item.alias, position, None)
     relation, schema = find_relation(binding, node)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
@@ -87,6 +88,11 @@ def constraint_test(domain: Domain, constraint: Constraint, context: Context) ->
     check_functions(context, compiled.functions)
     ((_, test),) = compiled.tests
     return lambda value: False not in test((value,), context)
+
+
+def is_checking_domain() -> bool:
+    """Check whether the caller runs inside a domain's CHECK, which any conversion of a value can start."""
+    return any(frame.f_code is check_domain.__code__ for frame, _ in walk_stack(None))
 
 
 def check_domain(oid: int, value: Any, context: Context) -> Any:

@@ -234,8 +234,9 @@ def require_table(environment: DdlEnvironment, name: ast.RelationName) -> Table:
 
 
 def require_unused(environment: DdlEnvironment, table: Table, command: str) -> None:
-    """Raise 55006 if an enclosing statement uses the table, which it would go on doing by the old definition."""
-    if any(table.oid in tables for tables in environment.transaction.tables_in_use):
+    """Raise 55006 if an enclosing statement or trigger uses the table, and would go on with its old definition."""
+    firing = {data.relation.oid for data in environment.context.firing if data is not None}
+    if any(table.oid in tables for tables in (firing, *environment.transaction.tables_in_use)):
         raise SqlError(
             "55006", f'cannot {command} "{table.name}" because it is being used by active queries in this session'
         )

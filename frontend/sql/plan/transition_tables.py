@@ -31,6 +31,6 @@ class TransitionTable:
         """Return the rows, without dropped columns."""
         data = context.firing[-1] if context.firing else None
         rows, places = dict(data.transition_tables if data else ()).get(self.name), self._places
-        if rows is None:  # A cursor has outlived its trigger.
+        if rows is None:
             raise SqlError("55000", f'transition table "{self.name}" is no longer available')
         return (tuple([row[place] for place in places]) for row in rows)

@@ -47,6 +47,10 @@ def compile_routine(context: Context, routine: Routine, site: CallSite, scope: i
     return _as_trigger(body, relation) if isinstance(relation, Table | View) else body
 
 
+def _shape(relation: Table | View) -> list[tuple[int, int, bool]]:
+    return [(column.type, column.typmod, column.dropped) for column in relation.columns]
+
+
 def _as_trigger(body: Body, relation: Table | View) -> Body:
     """Convert between the executor's rows, which have a place for each dropped column, and values of the row type."""
     live = [column for column in relation.columns if not column.dropped]
@@ -59,6 +63,8 @@ def _as_trigger(body: Body, relation: Table | View) -> Body:
 
     def fire(session: Any, context: Context, arguments: Sequence[Any]) -> Row | None:
         data, old, new = arguments
+        if data.relation.columns is not relation.columns and _shape(data.relation) != _shape(relation):
+            raise SqlError("55006", f'the columns of "{name}" have changed while it had pending trigger events')
         texts, new_value = data.arguments, value_of(new)
         event = data.name, data.when, data.level, data.operation, oid, name, name, data.schema
         result = body(session, context, (new_value, value_of(old), *event, len(texts), list(texts) or None))

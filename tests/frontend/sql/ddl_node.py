@@ -338,6 +338,8 @@ class TestSession:
 class SessionContext(FakeContext):
     """The evaluation context of a TestSession, backed by that session's catalog and sequences."""
 
+    firing = ()
+
     def __init__(self, session: TestSession) -> None:
         super().__init__()
         self.session = session
