@@ -138,6 +138,39 @@ def test_the_parameters_of_a_utility_statement_keep_their_types(boreal: Server, 
             assert client.exec_prepared(b"s", [b"1"]).error_field(ord("C")) == b"42804"
 
 
+def test_values_keep_their_types_through_hstore_and_cascades(boreal: Server, oracle: Oracle) -> None:
+    """The oracle lacks hstore, and fails the UPDATE with an internal error."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        session = pair.connect().boreal
+        setup = """CREATE EXTENSION hstore; CREATE DOMAIN d AS text CHECK (VALUE = '1');
+            CREATE TABLE a (k text PRIMARY KEY); CREATE TABLE b (k text REFERENCES a ON UPDATE CASCADE);
+            INSERT INTO a VALUES ('1'); INSERT INTO b VALUES ('1');
+            CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql
+              AS 'BEGIN ALTER TABLE b ALTER k TYPE d; RETURN 2; END'"""
+        assert session.run(setup).error is None
+        assert session.run("SELECT x FROM populate_record(ROW('a'::text), NULL::hstore) AS (x int)").sqlstate == "42804"
+        assert session.run("UPDATE a SET k = f()").sqlstate == "55006"
+
+
+def test_ddl_in_a_function_leaves_no_stale_copy_or_values(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        pair.connect().require(
+            """CREATE TABLE t (k int, a text); CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql
+              AS 'BEGIN ALTER TABLE t ALTER a TYPE int USING NULL; RETURN 1; END';
+            CREATE FUNCTION g() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+            CREATE TRIGGER g BEFORE INSERT ON t WHEN (f() = 0) EXECUTE FUNCTION g()"""
+        )
+        rows = ", ".join([f"(${number + 1}, '{16:40}')" for number in range(1500)])
+        for session in pair.connect():
+            connection = session.connection
+            with pytest.raises(errors.ObjectInUse), connection.cursor().copy("COPY t FROM STDIN") as copy:
+                copy.write("1\t1\n")
+            connection.execute("DROP TRIGGER g ON t")
+            connection.pgconn.prepare(b"s", f"INSERT INTO t VALUES {rows}".encode())
+            connection.execute(f"EXECUTE s(f(){', 1' * 1499})".encode())
+            assert connection.execute("SELECT DISTINCT a + 1 FROM t").fetchall() == [(17,)]
+
+
 def test_a_forked_worker_undoes_the_same_settings_as_the_node(boreal: Server, oracle: Oracle) -> None:
     """After a referential action, Boreal computes the old partition key again, and undoes the settings of that."""
     with Pair(boreal.dsn, oracle.dsn) as pair:

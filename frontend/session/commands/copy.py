@@ -14,6 +14,7 @@ a node's files.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
@@ -238,7 +239,8 @@ def _prepared(
     decoder = make_decoder(options, names, without_default)
     yield TICK
     inserter = _Inserter(client, node.relation, table, columns, options, recoder)
-    inserter.begin()
+    with inserter.using_tables():
+        inserter.begin()
     return options, recoder, decoder, inserter
 
 
@@ -288,7 +290,8 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
             recoded.failure.context = decoder.error_context(inserter.table.name)
             raise recoded.failure
     client.copy_input = None
-    yield from inserter.finish()
+    with inserter.using_tables():
+        yield from inserter.finish()
     transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
     return count
 
@@ -378,6 +381,17 @@ class _Inserter:
             run_inline(state)
 
         return insert_row
+
+    @contextmanager
+    def using_tables(self) -> Iterator[None]:
+        """Keep triggers from redefining the table. While a row is inserted, its plan does that."""
+        transaction = self._client.block.current()
+        tables = frozenset([each.table.oid for each in (self._target, *self._target.leaves)])
+        transaction.tables_in_use += (tables,)
+        try:
+            yield
+        finally:
+            transaction.stop_using(tables)
 
     def begin(self) -> None:
         """Fire the BEFORE STATEMENT triggers."""

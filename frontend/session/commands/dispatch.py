@@ -333,9 +333,9 @@ def _execute_plan(client: Client, prepared: PreparedStatement, node: ast.Execute
     planned = client.statements.plan(prepared)
     if planned is None:
         raise unsupported("EXECUTE of an empty statement")
-    values = client.statements.for_plan(prepared, _values(client, prepared, node))
+    given = _values(client, prepared, node)
     planned = client.statements.plan(prepared) or planned  # An argument may have changed the role or the schema.
-    return (yield from _run_prepared(client, planned, values))
+    return (yield from _run_prepared(client, planned, client.statements.for_plan(prepared, given)))
 
 
 def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> list[Any]:

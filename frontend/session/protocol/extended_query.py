@@ -98,7 +98,10 @@ def _plan_of(client: Client, portal: Portal) -> PlannedStatement:
     """
     assert portal.planned is not None
     if portal.prepared is not None and client.context.basis != portal.basis:
-        return client.statements.plan(portal.prepared) or portal.planned
+        planned = client.statements.plan(portal.prepared) or portal.planned
+        if planned.parameters != portal.planned.parameters:  # They include the literals of a long VALUES list.
+            raise SqlError("42804", "the types of the values of a portal have changed since Bind")
+        return planned
     return portal.planned
 
 

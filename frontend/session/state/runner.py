@@ -34,6 +34,7 @@ from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from storage import optimizations
+from storage.catalog.objects import Table
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from frontend.session.state.retry import StatementRetry
     from frontend.session.state.throttle import Throttle
     from frontend.session.state.transaction_block import TransactionBlock
+    from frontend.sql.ddl.draft import CatalogDraft
     from frontend.sql.plan.logical import Plan
     from frontend.transaction.transaction import Transaction
     from storage.catalog.catalog import Catalog
@@ -282,6 +284,8 @@ class Runner:
 
     def start(self, planned: PlannedStatement, parameters: Sequence[Any]) -> ExecutionState:
         """Return a new execution state for `planned.steps`. Raise 25006 if it writes in a read-only transaction."""
+        if self._block.refuses_ddl and (draft := self._block.draft) is not None:
+            _require_whole_partitions(planned, draft)
         self.transaction_for(planned)
         return self.execution(parameters)
 
@@ -453,6 +457,21 @@ def _check_current(planned: PlannedStatement, catalog: Catalog) -> None:
     """Assert that a plan was made for this schema. COMMIT would not notice one that is older than the snapshot."""
     for oid, version in planned.relations:
         assert getattr(catalog.objects.get(oid), "version", None) == version, f"the plan for relation {oid} is stale"
+
+
+def _require_whole_partitions(planned: PlannedStatement, draft: CatalogDraft) -> None:
+    """Raise 55006 if a statement inside DDL could meet partitions of which only some have been changed yet.
+
+    Any write can, through a foreign key.
+    """
+
+    def has_partitions(oids: Iterable[int]) -> bool:
+        found = map(draft.catalog.objects.get, oids)
+        return any(isinstance(each, Table) and (each.parent or each.partitions) for each in found)
+
+    used = [each.relation.oid for each in planned.bound.required_privileges]
+    if (planned.bound.writes or has_partitions(used)) and has_partitions(draft.touched):
+        raise SqlError("55006", "a function cannot write, or read partitions, while DDL is changing partitions")
 
 
 def _require_writable(planned: PlannedStatement, transaction: Transaction) -> None:

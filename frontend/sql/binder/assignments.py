@@ -35,12 +35,12 @@ class Assigned:
 
 
 def bind_assignments(
-    query: Query, table: Table, alias: str, nodes: Sequence[ast.Assignment], *, in_view: bool = False
+    query: Query, table: Table, row: scopes.NamespaceItem, nodes: Sequence[ast.Assignment], *, in_view: bool = False
 ) -> Assigned:
     """Bind a SET list against the target row.
 
     Args:
-        alias: The statement's name for the target. Needed because other FROM items may have the same column names.
+        row: The target's columns, of which an assignment to an element or field keeps the rest.
         in_view: Whether the target is a view. DEFAULT is then the view's default or NULL, never the base table's.
 
     Raises:
@@ -60,7 +60,10 @@ def bind_assignments(
                         f'multiple assignments to same column "{column.name}"',
                         position=None,
                     )
-                values[column.number] = _value(query, column, alias, written, value, values.get(column.number), in_view)
+                before = values.get(column.number)
+                if written.steps and before is None:  # This use needs no SELECT privilege.
+                    before = next(each for each in row.columns if each.name == column.name).value(written.position)
+                values[column.number] = _value(query, column, written, value, before, in_view)
                 if written.steps:
                     in_parts.add(column.number)
     result.values = tuple(values.items())
@@ -138,7 +141,6 @@ def _split_multiple(
 def _value(
     query: Query,
     column: Column,
-    alias: str,
     written: ast.InsertColumn,
     node: ast.Expression | logical.Expression,
     before: logical.Expression | None,
@@ -158,8 +160,8 @@ def _value(
             raise SqlError("0A000", "cannot set an array element to DEFAULT", position=written.position or None)
         return default_value(binding, msgspec.structs.replace(column, identity="") if in_view else column)
     value = bind(query, node) if isinstance(node, ast.Expression) else node
-    if written.steps:
-        return assign_part(query, column, alias, written, value, before)
+    if before is not None:
+        return assign_part(query, column, written, value, before)
     return assign(binding, value, column.name, column.type, column.typmod)
 
 
@@ -192,16 +194,14 @@ def _indexes(written: ast.InsertColumn) -> list[ast.Index]:
 def assign_part(
     query: Query,
     column: Column,
-    alias: str,
     written: ast.InsertColumn,
     value: logical.Expression,
-    before: logical.Expression | None,
+    before: logical.Expression,
 ) -> logical.Expression:
     """Bind `column[…] = value` or `column.field = value` and return the new value of the whole column.
 
     Args:
-        before: The column's value from an earlier assignment in the statement, or its initial value in a new row. None
-            means the current value in the row of `alias`.
+        before: The column's value from an earlier assignment in the statement, or else its value in the row.
     """
     binding = query.binding
     types = binding.types
@@ -210,9 +210,6 @@ def assign_part(
     whole = before
     while isinstance(whole, logical.Cast) and whole.path.method == "domain":
         whole = whole.operand  # check the domain only after all parts are assigned
-    if whole is None:
-        with binding.without_select_privilege():
-            whole = bind(query, ast.ColumnReference(names=[alias, column.name], position=written.position))
     if not indexes:
         return _assign_field(binding, column, whole, written, value)
     if column.type == oids.JSONB:
@@ -222,7 +219,7 @@ def assign_part(
         raise SqlError(
             "42804",
             f"cannot subscript type {types.name(column.type)} because it does not support subscripting",
-            position=position if before is None else None,
+            position=position if before.position == written.position else None,
         )
     is_slice = any(index.slice for index in indexes)
     base = types.base(column.type)[0]

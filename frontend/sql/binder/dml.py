@@ -361,7 +361,7 @@ class InsertBinding:
         column, written = self.columns[place]
         assert written is not None
         nothing = logical.Constant(type=column.type, typmod=column.typmod, value=None)
-        return assign_part(self.query, column, "", written, value, before or nothing)
+        return assign_part(self.query, column, written, value, before or nothing)
 
     def _whole(self, given: Sequence[logical.Expression]) -> dict[int, logical.Expression]:
         """Combine the values of all slots into whole column values, by attribute number."""
@@ -515,7 +515,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     assigned: Assigned = bind_assignments(
         query,
         target.names,
-        _written_name(node.target.relation, node.target.alias),
+        query.namespace[0],
         node.assignments,
         in_view=target.written is not None,
     )

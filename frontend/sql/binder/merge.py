@@ -136,7 +136,7 @@ class _Merge:
         privileges = query.binding.require(self.table, "w" if when.action == "update" else "d", query)
         self.privileges.append(privileges)
         if when.action == "update":
-            assigned = bind_assignments(query, self.table, self.name, when.assignments)
+            assigned = bind_assignments(query, self.table, self.target_names[0], when.assignments)
             privileges.updated.update([number for number, _ in assigned.values])
             action = replace(action, assignments=assigned.values, records=tuple(assigned.records))
         return action, privileges

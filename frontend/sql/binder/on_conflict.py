@@ -61,7 +61,7 @@ def bind_on_conflict(
         row_namespace(query, "excluded", table.columns, by_number(table, excluded), privileges=privileges),
         row_namespace(query, name, table.columns, by_number(table, existing), schema, table, privileges),
     ]
-    assigned = bind_assignments(query, table, name, node.assignments)
+    assigned = bind_assignments(query, table, query.namespace[1], node.assignments)
     privileges.privilege_codes.add("w")
     privileges.updated.update([number for number, _ in assigned.values])
     if assigned.records:

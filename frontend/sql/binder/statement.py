@@ -426,17 +426,6 @@ class StatementBinding:
         )
 
     @contextmanager
-    def without_select_privilege(self) -> Iterator[None]:
-        """Discard the privilege requirements of column references bound in this block.
-
-        A partial assignment references its column, but must not require the SELECT privilege.
-        """
-        before = [(set(privileges.privilege_codes), set(privileges.selected)) for privileges, _ in self._privileges]
-        yield
-        for (privileges, _), (privilege_codes, selected) in zip(self._privileges, before, strict=True):
-            privileges.privilege_codes, privileges.selected = privilege_codes, selected
-
-    @contextmanager
     def inside_view(self, name: str, view: View | None = None) -> Iterator[None]:
         """Set up the scope for binding the stored text of a view or of a table's expression.
 

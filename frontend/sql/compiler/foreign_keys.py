@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec.structs import replace
@@ -286,6 +287,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     yield from _require_may_suspend(transaction, context, table, constraint, values)
                     action = "a"
                 if action not in "ar":
+                    if transaction.catalog_changes:
+                        _require_unchanged(transaction, context.catalog, links.table, table)
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
                     parents = LockedParentCache()  # The action may have deleted cached parents.
                 if action not in "ard":  # The default may be the very key that is being removed.
@@ -317,6 +320,17 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
                     parents.check(transaction, context, check)
+
+
+def _require_unchanged(transaction: Transaction, catalog: Catalog, *tables: Table) -> None:
+    """Raise 55006 if a routine of the running statement has redefined the tables of a referential action."""
+    for then in [each for each in tables if each.oid in transaction.catalog_changes]:
+        now = catalog.objects.get(then.oid)
+        if not isinstance(now, Table) or _LAYOUT(now) != _LAYOUT(then):
+            raise SqlError("55006", f'table "{then.name}" was changed by a statement whose foreign key action uses it')
+
+
+_LAYOUT = attrgetter("storage", "columns", "indexes", "next_index_id")
 
 
 def _likely_checks(queued: list[Work], overrides: dict[int | None, bool] | None) -> Iterator[PendingCheck]:

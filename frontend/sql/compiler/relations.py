@@ -12,9 +12,9 @@ from typing import Any
 
 from frontend.builtin import registry
 from frontend.builtin.lookup import is_routine
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import unsupported
 from frontend.evaluation import costs
-from frontend.sql.binder.function_items import UNNEST
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling, values
@@ -288,8 +288,12 @@ def _checked_rows(pipe: Pipeline, call: logical.Expression, rows: str) -> str:
     """Check the rows of a function against the columns into which they are expanded."""
     if not isinstance(call, logical.SetReturningCall) or not call.columns:
         return rows
-    if call.type == oids.RECORD and call.signature != UNNEST and not is_routine(call.proc_oid):
-        return rows  # The built-in function has fixed columns, or is passed the column definition list.
+    if (
+        call.type == oids.RECORD
+        and not is_routine(call.proc_oid)
+        and proc_by_oid(call.proc_oid).result_type == oids.RECORD
+    ):
+        return rows  # Unlike a polymorphic one, it has fixed columns, or is passed the column definition list.
     wanted = tuple([column.type for column in call.columns])
     check = f"{pipe.module.bind(checked_record, 'checked_record')}, {pipe.function.need('context')}, {wanted}"
     return f"{pipe.module.bind(map, 'map')}({pipe.module.bind(partial, 'partial')}({check}), {rows})"

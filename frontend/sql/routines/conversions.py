@@ -163,14 +163,14 @@ def _with_part(
             slice=is_slice,
         )
         changed = _with_part(query, name, part, steps[1:], value)
-        return assign_part(query, column, name, ast.InsertColumn(name, list(step)), changed, whole)
+        return assign_part(query, column, ast.InsertColumn(name, list(step)), changed, whole)
     if isinstance(whole, logical.ParameterRef) and types.is_row(whole.type):
         find_field(binding, whole, step)
         fields: Fields = fields_of(binding, whole)
     else:
         fields = types.shape_of(whole, binding.shapes) or ()
     if all(field.name != step for field in fields):
-        return assign_part(query, column, name, ast.InsertColumn(name, [step]), value, whole)  # It raises the error.
+        return assign_part(query, column, ast.InsertColumn(name, [step]), value, whole)  # It raises the error.
     parts = [
         _with_part(query, step, _field(whole, place, field), steps[1:], value)
         if field.name == step
