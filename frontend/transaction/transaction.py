@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any, NamedTuple
 from weakref import ref
@@ -360,6 +361,15 @@ class Transaction(Reader):
                 self._forget_removed_keys()
             views.append(ref(view))
         return view
+
+    @contextmanager
+    def using(self, tables: frozenset[int]) -> Iterator[None]:
+        """Keep the routines that run in the block from redefining the tables with these OIDs."""
+        self.tables_in_use += (tables,)
+        try:
+            yield
+        finally:
+            self.stop_using(tables)
 
     def stop_using(self, tables: frozenset[int]) -> None:
         """Remove one entry from `tables_in_use`. Cursors may end in any order."""

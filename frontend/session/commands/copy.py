@@ -14,7 +14,7 @@ a node's files.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
@@ -382,16 +382,10 @@ class _Inserter:
 
         return insert_row
 
-    @contextmanager
-    def using_tables(self) -> Iterator[None]:
+    def using_tables(self) -> AbstractContextManager[None]:
         """Keep triggers from redefining the table. While a row is inserted, its plan does that."""
-        transaction = self._client.block.current()
         tables = frozenset([each.table.oid for each in (self._target, *self._target.leaves)])
-        transaction.tables_in_use += (tables,)
-        try:
-            yield
-        finally:
-            transaction.stop_using(tables)
+        return self._client.block.current().using(tables)
 
     def begin(self) -> None:
         """Fire the BEFORE STATEMENT triggers."""

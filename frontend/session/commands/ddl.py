@@ -64,7 +64,7 @@ from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from storage.catalog.objects import Schema, Table
-from storage.catalog.partitions import ancestors
+from storage.catalog.partitions import ancestors, partitions_of
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -270,6 +270,7 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         touched = list(dict.fromkeys(draft.touched[start:]))
         definitions.add_references(environment, before, touched)
         _require_complete(draft, touched)
+        _require_matching_partitions(before, draft.catalog, touched)
     finally:
         del draft.touched[start:]
     return tag
@@ -283,6 +284,21 @@ def _require_complete(draft: CatalogDraft, touched: list[int]) -> None:
             for oid in (table.schema, table.parent, *table.indexes, *[each.table for each in table.partitions]):
                 if oid and oid not in objects:
                     raise SqlError("XX000", f'table "{table.name}" would refer to the missing object {oid}')
+
+
+def _require_matching_partitions(before: Catalog, catalog: Catalog, touched: list[int]) -> None:
+    """Raise 42P16 unless partitions still have the columns of their parents. CASCADE may have reached only some."""
+
+    def columns_of(table: Table) -> list[tuple[str, int, int]]:
+        return sorted([(each.name, each.type, each.typmod) for each in table.columns if not each.dropped])
+
+    for oid in touched:
+        old, table = before.objects.get(oid), catalog.objects.get(oid)
+        if isinstance(old, Table) and isinstance(table, Table) and old.columns != table.columns:
+            for other in (*ancestors(catalog, table), *partitions_of(catalog, table)):
+                if columns_of(other) != columns_of(table):
+                    message = f'"{table.name}" and "{other.name}" of one partition tree must have the same columns'
+                    raise SqlError("42P16", message, hint="Drop the generated column from the partitioned table first.")
 
 
 def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Steps:

@@ -35,6 +35,7 @@ from frontend.sql.plan.walk import walk
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from storage import optimizations
 from storage.catalog.objects import Table
+from storage.catalog.partitions import ancestors, subtree
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
@@ -460,18 +461,17 @@ def _check_current(planned: PlannedStatement, catalog: Catalog) -> None:
 
 
 def _require_whole_partitions(planned: PlannedStatement, draft: CatalogDraft) -> None:
-    """Raise 55006 if a statement inside DDL could meet partitions of which only some have been changed yet.
-
-    Any write can, through a foreign key.
-    """
-
-    def has_partitions(oids: Iterable[int]) -> bool:
-        found = map(draft.catalog.objects.get, oids)
-        return any(isinstance(each, Table) and (each.parent or each.partitions) for each in found)
-
-    used = [each.relation.oid for each in planned.bound.required_privileges]
-    if (planned.bound.writes or has_partitions(used)) and has_partitions(draft.touched):
-        raise SqlError("55006", "a function cannot write, or read partitions, while DDL is changing partitions")
+    """Raise 55006 if a statement inside DDL could meet partitions of which only some have been changed yet."""
+    catalog = draft.catalog
+    touched = [each for each in map(catalog.objects.get, set(draft.touched)) if isinstance(each, Table)]
+    changing = {each.oid for each in touched if each.parent or each.partitions}
+    changing |= {above.oid for each in touched for above in ancestors(catalog, each)}
+    for table in [each.relation for each in planned.bound.required_privileges if changing]:
+        if isinstance(table, Table):
+            tree = *ancestors(catalog, table), *subtree(catalog, table)
+            has_keys = any(each.referenced_by or any(one.kind == "f" for one in each.constraints) for each in tree)
+            if (planned.bound.writes and has_keys) or any(each.oid in changing for each in tree):
+                raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing partitions')
 
 
 def _require_writable(planned: PlannedStatement, transaction: Transaction) -> None:

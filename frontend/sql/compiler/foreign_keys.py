@@ -42,7 +42,7 @@ from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Constraint, Index, Locale, Table
-from storage.catalog.partitions import ancestors, column_numbers, leaves, row_converter
+from storage.catalog.partitions import ancestors, column_numbers, leaves, row_converter, subtree
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
@@ -1019,7 +1019,8 @@ def _act(
     describe = partial(action_context, context.catalog, table, constraint, action, written)
 
     def act() -> Yields:
-        with _ActionTriggers(state, queue, child, written, describe) as triggers:
+        used = frozenset([constraint.foreign_table, *[each.oid for each in subtree(context.catalog, table)]])
+        with transaction.using(used), _ActionTriggers(state, queue, child, written, describe) as triggers:
             if written is None:
                 yield from _delete_children(state, queue, child, found, triggers)
             elif found:

@@ -24,11 +24,11 @@ from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.routine_names import find_function, missing_part, require_routine, shown_signature
 from frontend.sql.ddl.setting_values import written_value
+from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
 from storage.catalog.objects import Parameter, Routine, Schema, is_temporary
-from storage.catalog.references import written_text
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -292,7 +292,8 @@ def _check_replacement(environment: DdlEnvironment, old: Routine, new: Routine) 
             raise invalid(f'cannot change name of input parameter "{before.name}"', hint=hint)
         if before.default is not None and after.default is None:
             raise invalid("cannot remove parameter defaults from existing function", hint=hint)
-        if before.type in POLYMORPHIC and before.default and written_text(before.default) != after.default:
+        former = comparable(environment.draft.catalog, before.default) if before.type in POLYMORPHIC else None
+        if former not in (None, after.default):
             raise unsupported("changing the default of a polymorphic parameter", hint=hint)  # Calls have its type.
 
 

@@ -65,17 +65,13 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
         for sequence in owned:
             principal.require_owner(sequence)
     queue = EventQueue()
-    tables, transaction = frozenset(chosen), environment.transaction
-    transaction.tables_in_use += (tables,)
-    try:
+    with environment.transaction.using(frozenset(chosen)):
         firings = [_begin_triggers(environment, table, queue) for table in chosen.values() if table.triggers]
         _empty(environment, list(chosen), [sequence.oid for sequence in owned])
         for firing in firings:
             firing.end()
         if queue:
             yield from finish_statement(environment.execution(), queue)
-    finally:
-        transaction.stop_using(tables)
     return "TRUNCATE TABLE"
 
 
