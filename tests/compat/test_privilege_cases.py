@@ -149,7 +149,7 @@ def test_values_keep_their_types_through_hstore_and_cascades(boreal: Server, ora
               AS 'BEGIN ALTER TABLE b ALTER k TYPE d; RETURN 2; END'"""
         assert session.run(setup).error is None
         assert session.run("SELECT x FROM populate_record(ROW('a'::text), NULL::hstore) AS (x int)").sqlstate == "42804"
-        assert session.run("UPDATE a SET k = f()").sqlstate == "55006"
+        assert session.run("UPDATE a SET k = f()").sqlstate == "23514"
 
 
 def test_ddl_in_a_function_leaves_no_stale_copy_or_values(boreal: Server, oracle: Oracle) -> None:

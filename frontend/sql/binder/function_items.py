@@ -68,6 +68,8 @@ def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, li
     plan = logical.FunctionScan(columns=columns, calls=tuple(calls), ordinality=item.ordinality, alias=alias)
     source = FunctionSource(query, alias, plan)
     source.fields = [(call.type, at) for call, shape in zip(calls, shapes, strict=True) for at in range(len(shape))]
+    if len(calls) == 1 and not (is_scalar or item.ordinality):
+        source.row_type = query.binding.types.base(calls[0].type)[0]
     scope = [ScopeColumn(each.name, each.type, each.typmod, source, number) for number, each in enumerate(columns, 1)]
     scalar_item = is_scalar and len(calls) == 1 and not item.ordinality
     names = NamespaceItem(alias, rename(scope, item.alias, item.position), source, scalar=scalar_item)

@@ -293,9 +293,11 @@ class FunctionSource(PlanSource):
 
     Attributes:
         fields: For each column, the result type of its function and its 0-based index in that result.
+        row_type: The type of a whole row, which has a name only if it is the result of one function.
     """
 
     fields: Sequence[tuple[int, int]] = ()
+    row_type = oids.RECORD
 
     def use(self, attribute: int) -> logical.Column:
         """Return the output column with this number, and record that it is read."""
@@ -621,6 +623,8 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
         names = tuple([column.name for column in source.table.columns if not column.dropped])
     elif isinstance(source, RowSource):
         row_type = source.row_type
+    elif isinstance(source, FunctionSource) and source.row_type != oids.RECORD:
+        row_type, names = source.row_type, tuple([column.name for column in source.plan.columns])
     typmods = tuple([column.typmod for column in columns])
     row = logical.RowConstructor(type=row_type, fields=tuple(columns), names=names, typmods=typmods, position=position)
     if source is None or not source.nullable:

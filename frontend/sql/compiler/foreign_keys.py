@@ -20,7 +20,6 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec.structs import replace
@@ -242,6 +241,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     """
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
+    bound_in = None
     is_as_written = False
     items: Iterable[Work] = queue
     defer: Callable[[Any], None] = state.deferred.append
@@ -287,8 +287,12 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     yield from _require_may_suspend(transaction, context, table, constraint, values)
                     action = "a"
                 if action not in "ar":
-                    if transaction.catalog_changes:
-                        _require_unchanged(transaction, context.catalog, links.table, table)
+                    if transaction.catalog_changes:  # A routine of this statement may have run DDL.
+                        if context.catalog is not bound_in:
+                            acted_on, bound_in = {}, context.catalog
+                        if (current := _current_child(context.catalog, links.table, constraint)) is None:
+                            continue
+                        table = current
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
                     parents = LockedParentCache()  # The action may have deleted cached parents.
                 if action not in "ard":  # The default may be the very key that is being removed.
@@ -322,15 +326,12 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     parents.check(transaction, context, check)
 
 
-def _require_unchanged(transaction: Transaction, catalog: Catalog, *tables: Table) -> None:
-    """Raise 55006 if a routine of the running statement has redefined the tables of a referential action."""
-    for then in [each for each in tables if each.oid in transaction.catalog_changes]:
-        now = catalog.objects.get(then.oid)
-        if not isinstance(now, Table) or _LAYOUT(now) != _LAYOUT(then):
-            raise SqlError("55006", f'table "{then.name}" was changed by a statement whose foreign key action uses it')
-
-
-_LAYOUT = attrgetter("storage", "columns", "indexes", "next_index_id")
+def _current_child(catalog: Catalog, parent: Table, constraint: Constraint) -> Table | None:
+    """Return the table that has a foreign key now, if any. Raise 55006 if the parent's queued rows have other types."""
+    now = catalog.objects.get(parent.oid)
+    if not isinstance(now, Table) or [each.type for each in now.columns] != [each.type for each in parent.columns]:
+        raise SqlError("55006", f'table "{parent.name}" was changed by a statement whose foreign key action uses it')
+    return _owner(catalog, now, constraint)
 
 
 def _likely_checks(queued: list[Work], overrides: dict[int | None, bool] | None) -> Iterator[PendingCheck]:
