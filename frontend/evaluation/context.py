@@ -220,6 +220,7 @@ class _PlainContext:
     bytea_output = "hex"
     search_path = ("pg_catalog",)
     reads_history = False
+    firing = ()
 
     def __init__(self, catalog: Catalog | None = None) -> None:
         if catalog is not None:

@@ -164,7 +164,6 @@ DIFFERENT: dict[str, str] = {
     "insert into pg_class values (1)": "system catalogs cannot be written, not even by superusers",
     "insert into u (x) values (1) on conflict (x) do nothing": "found out when binding, not when planning",
     "insert into u (x) values (1) on conflict (z) do nothing": "found out when binding, not when planning",
-    "select row($1, 2), ($1, 'x') = (1, $2)": "a parameter in a ROW takes the type that another use gives it",
     "select $70000": "parameters end at what a Bind message can carry",
     "select a from t fetch first 3 rows with ties": "PostgreSQL gives no position here",
 }
