@@ -48,7 +48,7 @@ _PAIRS: tuple[tuple[int, int], ...] = (
     (3614, 3643), (3615, 3645), (VECTOR, VECTOR + 1), (HALFVEC, HALFVEC + 1), (LTREE, LTREE + 1),
 )  # fmt: skip
 
-_ALIKE: dict[int, int] = {
+ALIKE: dict[int, int] = {
     **dict.fromkeys((19, 114, 142, 1043, 4072), TEXT),
     **dict.fromkeys((24, 28, 29, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191), 26),
     **dict.fromkeys((650, 774, 829), 869),
@@ -70,6 +70,7 @@ _RANGE_FORMS: dict[int, tuple[int, int]] = {
 
 _FORMS = {oid: 2 * place + is_array for place, pair in enumerate(_PAIRS) for is_array, oid in enumerate(pair)}
 _FORMS[ENUM] = 0
+ELEMENT_FORMS = {array: element for element, array in _PAIRS}
 
 CITEXT_OID = _USER_BIT | _FORMS[CASELESS_TEXT] << _FORM_SHIFT
 HSTORE_OID = _USER_BIT | _FORMS[HSTORE] << _FORM_SHIFT
@@ -96,7 +97,7 @@ def type_oid(kept_as: int, number: int) -> int:
         KeyError: A user-defined type cannot be based on `kept_as`.
     """
     form = ENUM if holds_labels(kept_as) else form_of(kept_as)
-    return _USER_BIT | _FORMS[_ALIKE.get(form, form)] << _FORM_SHIFT | number
+    return _USER_BIT | _FORMS[ALIKE.get(form, form)] << _FORM_SHIFT | number
 
 
 def range_forms(subtype: int) -> tuple[int, int]:
@@ -109,7 +110,7 @@ def range_forms(subtype: int) -> tuple[int, int]:
         KeyError: Ranges of this subtype are not supported.
     """
     form = form_of(subtype)
-    return _RANGE_FORMS[_ALIKE.get(form, form)]
+    return _RANGE_FORMS[ALIKE.get(form, form)]
 
 
 def number_of(oid: int) -> int:

@@ -216,7 +216,7 @@ def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | No
     types = tuple([field.type for field in fields if not field.dropped])
 
     def store(value: Any) -> Any:
-        if value is not None and value.types != types:
+        if value is not None and getattr(value, "types", None) != types:
             raise RecordMismatch("composite value does not match the attributes of its column")
         if value is None or is_plain:
             return value

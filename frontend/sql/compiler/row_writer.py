@@ -61,6 +61,7 @@ from frontend.transaction.transaction import (
     UPDATE,
 )
 from frontend.types.registry import is_container, type_by_oid
+from frontend.types.representations import checked_encoder
 from storage.catalog.objects import Index, KeyPart, Table
 from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
@@ -613,7 +614,7 @@ class _WriterSource:
     # ── inserting ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def write_store(self) -> None:
-        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
         for name in ("store", "insert"):
             function = self._function(name, ["transaction", "row", "context=None"])
             if name == "insert":
@@ -783,7 +784,7 @@ class _WriterSource:
         if not self.writer.checked_keys():
             self._write_insert_private()
             return
-        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
         function.line("writes = transaction.writes; entries = {}; skipped = 0")
 
@@ -834,7 +835,7 @@ class _WriterSource:
 
     def _write_insert_private(self) -> None:
         """Generate `insert_many` for a table whose keys all contain a new row id and so cannot collide."""
-        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
         function.line("found = []; append = found.append")
         with function.block("for row, row_id in zip(rows, transaction.row_ids(len(rows))):"):
@@ -894,7 +895,7 @@ class _WriterSource:
 
     def write_update(self, changed: frozenset[int]) -> None:
         function = self._function("update", ["transaction", "key", "old", "new", "context=None"])
-        encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
+        encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
         self._prepare(function, "new", changed)
         touched = self._touched(changed)
         # A row stored under a row id also moves when its key changes, so that CDC consumers see the old key deleted.

@@ -34,6 +34,7 @@ from frontend.sql.parser import ast
 from frontend.sql.planner.statistics import forget_columns
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
+from frontend.types.representations import checked_encoder
 from storage.catalog.objects import (
     AnyView,
     Column,
@@ -120,6 +121,7 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
                     if chunk:
                         raise
                 return
+            checked_encoder([column])([value])
             missing = None if value is None else encode_value(value, column)
             changed = with_column(after, msgspec.structs.replace(column, missing=missing))
             draft.put(changed)

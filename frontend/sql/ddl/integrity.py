@@ -38,6 +38,7 @@ from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types, row_key_columns, types_of
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
+from frontend.types.representations import checked_encoder
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Table
 from storage.catalog.partitions import ancestors
@@ -162,7 +163,7 @@ class _TableCheck:
             "DdlEnvironment", SimpleNamespace(draft=SimpleNamespace(catalog=catalog), context=self._context)
         )
         self._name = _qualified(catalog, table)
-        self._decode = table_decoder(table.columns)
+        self._decode, self._encode = table_decoder(table.columns), checked_encoder(table.columns)
         self._required = [column for column in table.columns if column.not_null and not column.dropped]
         self._indexes = [index for index in catalog.indexes_of(table) if index.is_maintained]
         self._with_routines = [index for index in self._indexes if index_calls_routine(catalog, index)]
@@ -175,8 +176,10 @@ class _TableCheck:
     def run(self) -> None:
         checks, row_count = list(self._row_checks()), 0
         for key, value in self._scan(0):
-            row = self._decode(value)
             row_count += 1
+            if (row := self._typed_row(value)) is None:
+                self._report("", "a value does not have its column's type", f"0x{key[keys.PREFIX_LENGTH :].hex()}")
+                continue
             if nulls := self._null_columns(row):
                 for name in nulls:
                     self._report(name, "NULL in a NOT NULL column", self._row_text(row))
@@ -204,6 +207,14 @@ class _TableCheck:
             self._report("", f"the stored row count is {stored_count}, but there are {row_count} rows", "")
         self._result.table_count += 1
         self._result.row_count += row_count
+
+    def _typed_row(self, value: bytes) -> Row | None:
+        """Decode a stored row. Return None if a value does not have its column's type."""
+        try:
+            self._encode(row := self._decode(value))
+        except (SqlError, ArithmeticError, LookupError, TypeError, ValueError):
+            return None
+        return row
 
     def _row_checks(self) -> Iterator[tuple[str, RowCheck]]:
         for index in self._indexes:
@@ -360,8 +371,8 @@ class _TableCheck:
         value = self._get(key)
         if value is None:
             return False
-        row = self._decode(value)
-        if self._null_columns(row):
+        row = self._typed_row(value)
+        if row is None or self._null_columns(row):
             return True  # reported by `run`, and not checked further
         try:
             entries = self._entries_of[index.oid](row, key)
@@ -405,8 +416,8 @@ class _TableCheck:
         for entry, suffix in self._scan(index.index_id):
             key = entry[: -len(suffix)]
             if key == previous and (value := self._get(keys.prefix(self._table.storage, 0) + suffix)) is not None:
-                row = self._decode(value)
-                if index.nulls_not_distinct or all(row[part.number - 1] is not None for part in index.key):
+                row = self._typed_row(value)
+                if row and (index.nulls_not_distinct or all(row[part.number - 1] is not None for part in index.key)):
                     self._report(index.name, "duplicate key", self._key_text(index, row))
             previous = key
 

@@ -436,7 +436,7 @@ def lastval(context: Context) -> int:
 
 @scalar("setval(regclass,int8)", "setval(regclass,int8,bool)", context=True)
 def setval(context: Context, sequence: int, value: int, is_called: bool = True) -> int:
-    return context.set_sequence_value(sequence, value, is_called)
+    return context.set_sequence_value(sequence, int(value), bool(is_called))  # The state is stored unchecked.
 
 
 # ── waiting ───────────────────────────────────────────────────────────────────────────────────────────────

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.sql.binder.types import POLYMORPHIC
+from frontend.sql.binder.definitions import value_column
+from frontend.sql.binder.types import POLYMORPHIC, stored_fields
 from frontend.sql.routines import aggregates, plpgsql, sql_functions
 from frontend.sql.routines.signatures import Body, call_types, direct_call
 from frontend.types import oids
-from storage.catalog.objects import Routine, Table, View
+from frontend.types.representations import checked_encoder
+from storage.catalog.objects import Column, Routine, Table, View
 from storage.encoding.records import record_class_for
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.evaluation.routines import CallSite
     from frontend.evaluation.trigger_data import Row
+    from storage.catalog.catalog import Catalog
 
 
 def validate(context: Context, routine: Routine) -> None:
@@ -41,10 +45,32 @@ def compile_routine(context: Context, routine: Routine, site: CallSite, scope: i
     if routine.kind == "a":
         return aggregates.compile_body(context, routine, types, scope)
     if routine.language == "sql":
-        return sql_functions.compile_body(context, routine, types, scope)
-    body = plpgsql.compile_body(context, routine, types, scope, site)
+        body = sql_functions.compile_body(context, routine, types, scope)
+    else:
+        body = plpgsql.compile_body(context, routine, types, scope, site)
     relation = context.catalog.objects.get(site.relation)
+    if routine.is_security_definer:
+        declared = (relation.type, relation.type) if isinstance(relation, Table | View) else routine.signature
+        body = _with_checked_arguments(body, [_argument_column(context.catalog, oid) for oid in declared])
     return _as_trigger(body, relation) if isinstance(relation, Table | View) else body
+
+
+def _argument_column(catalog: Catalog, oid: int) -> Column | None:
+    """Return the column as which an argument is checked, or None if the caller may choose the argument's type."""
+    if relation := catalog.relation_of_type(oid):
+        fields = stored_fields([value_column(catalog, each.type) for each in relation.columns if not each.dropped])
+        return Column(number=1, name="", type=oids.RECORD if oid == relation.type else oids.RECORDARRAY, fields=fields)
+    return None if oid in POLYMORPHIC or oid in (oids.RECORD, oids.RECORDARRAY) else value_column(catalog, oid)
+
+
+def _with_checked_arguments(body: Body, columns: Sequence[Column | None]) -> Body:
+    check = checked_encoder([column for column in columns if column is not None])
+
+    def run(session: Any, context: Context, arguments: Sequence[Any]) -> Any:
+        check(list(compress(arguments, columns)))
+        return body(session, context, arguments)
+
+    return run if any(columns) else body
 
 
 def _shape(relation: Table | View) -> list[tuple[int, int, bool]]:

@@ -198,6 +198,7 @@ def without(index_name: str, is_list: bool = False) -> Fault:
 MISSING, STALE = "index entry missing", "index entry without a row"
 FAULTS: dict[str, tuple[Fault, set[tuple[str, str]]]] = {
     "not null": (changed("t", amount=None), {("amount", "NULL in a NOT NULL column")}),
+    "type": (changed("t", amount="text"), {("", "a value does not have its column's type")}),
     "check": (changed("t", amount=0), {("t_amount_check", "check constraint violated")}),
     "domain": (changed("typed", n=10), {("n: below", "check constraint violated")}),
     "base domain": (changed("typed", n=0), {("n: positive_check", "check constraint violated")}),

@@ -21,7 +21,9 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.registry import type_by_name, type_by_oid
+from frontend.types.representations import checked_encoder
 from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column
 from tests.frontend.fake_context import Superuser
 
 Argument = str | tuple[str, str | None] | None  # Text of the declared type, or (type, text) for a polymorphic argument.
@@ -158,6 +160,8 @@ def ours(signature: str, arguments: Sequence[Argument], returns: str | None = No
 
 
 def _output(oid: int, value: Any) -> str | None:
+    if oid not in (oids.RECORD, oids.RECORDARRAY):
+        checked_encoder([Column(number=1, name="", type=oid)])([value])
     return None if value is None else type_by_oid(oid).output(value, CONTEXT)
 
 

@@ -1,0 +1,97 @@
+"""Checks that values have the Python representation of their declared types, where they pass to another role.
+
+The engine trusts declared types. If a fault lets text pass for a number, that text could break a table for all its
+readers, or inject SQL into a function that needs no quotes around a number. Every stored row, and every argument of a
+SECURITY DEFINER routine, is therefore checked. The check is msgspec's typed decoding of the stored form, which takes
+one call per row. It does not cover lengths, domain constraints, or the syntax of types such as jsonb.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from functools import cache, lru_cache
+from types import GenericAlias
+from typing import Annotated, Any
+from uuid import UUID
+
+from msgspec import Meta, ValidationError, msgpack
+
+from frontend.errors import SqlError
+from frontend.types import oids
+from frontend.types.arrays import DIMENSIONS_MAX, VECTOR_ELEMENTS
+from frontend.types.registry import element_type
+from storage.catalog import type_oids
+from storage.catalog.objects import Column, Field
+from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, RecordMismatch, row_encoder
+
+_INTEGERS = oids.INT8, oids.OID, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.PG_LSN, oids.XID8
+_TEXTS = oids.TEXT, oids.BPCHAR, oids.CHAR, oids.JSONB, oids.REFCURSOR, oids.ACLITEM
+_BYTES = oids.BYTEA, oids.INET, oids.TSVECTOR, oids.TSQUERY, type_oids.VECTOR, type_oids.HALFVEC
+_SCALARS: dict[int, Any] = {
+    oids.BOOL: bool,
+    oids.INT2: Annotated[int, Meta(ge=-(2**15), lt=2**15)],
+    oids.INT4: Annotated[int, Meta(ge=-(2**31), lt=2**31)],
+    oids.NUMERIC: Decimal,
+    oids.UUID: UUID,
+    **dict.fromkeys((oids.FLOAT4, oids.FLOAT8), float),
+    **dict.fromkeys((oids.BIT, oids.VARBIT), Annotated[str, Meta(pattern=r"\A[01]*+\Z")]),
+    **dict.fromkeys(_INTEGERS, int),
+    **dict.fromkeys((*_TEXTS, type_oids.CASELESS_TEXT, type_oids.HSTORE, type_oids.LTREE), str),
+    **dict.fromkeys(_BYTES, memoryview),
+}
+"""The stored representation of each form (see `storage.catalog.type_oids`) that is not stored as a list."""
+
+_RANGE_MEMBER = int | Annotated[str, Meta(pattern=r"\A(?:[\[(][\])]|[-+.0-9E]*+|-?Infinity|NaN)\Z")]
+_LIST_MEMBERS: dict[int, Any] = {
+    **dict.fromkeys((oids.INTERVAL, oids.TIMETZ, oids.TID, *VECTOR_ELEMENTS), int),
+    **dict.fromkeys((*RANGE_SUBTYPES, *MULTIRANGE_RANGES), _RANGE_MEMBER),
+    **dict.fromkeys((type_oids.PLAIN_RANGE, type_oids.PLAIN_MULTIRANGE), float | str | memoryview),
+}
+"""For the other forms, what their lists may contain at the innermost level."""
+
+
+def checked_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
+    """Build a `row_encoder` that raises 42804 if a value does not have the representation of its column's type."""
+    encode = row_encoder(columns)
+    check = _row_check(tuple([Field("", column.type, column.fields, column.dropped) for column in columns]))
+
+    def encode_checked(row: Sequence[Any]) -> bytes:
+        try:
+            check(data := encode(row))
+        except (ValidationError, RecordMismatch) as error:
+            raise SqlError("42804", "a value does not have its declared type", detail=f"{error}.") from None
+        return data
+
+    return encode_checked
+
+
+@lru_cache(256)
+def _row_check(fields: tuple[Field, ...]) -> Callable[[bytes], object]:
+    return msgpack.Decoder(_row(fields)).decode
+
+
+def _row(fields: Sequence[Field]) -> Any:
+    return GenericAlias(tuple, tuple([Any if field.dropped else _field(field) for field in fields]))
+
+
+def _field(field: Field) -> Any:
+    form = type_oids.form_of(field.type)
+    if form not in (oids.RECORD, oids.RECORDARRAY):
+        return _value(form)
+    row = _row(field.fields) | None
+    return row if form == oids.RECORD else GenericAlias(tuple, (list[int], GenericAlias(list, row))) | None
+
+
+@cache
+def _value(form: int) -> Any:
+    element = element_type(form) or type_oids.ELEMENT_FORMS.get(form, 0)
+    base = element or form
+    member = _LIST_MEMBERS.get(base) or _SCALARS.get(base) or _SCALARS.get(type_oids.ALIKE.get(base, 0))
+    if member is None:  # A type that only system catalogs and functions use
+        return Any
+    depth = (DIMENSIONS_MAX if element else 0) + (base in _LIST_MEMBERS) + (base in MULTIRANGE_RANGES)
+    found = member | None
+    for level in range(depth, 0, -1):
+        found = GenericAlias(list, found) | (member | None if level > 1 else None)
+    return found
