@@ -266,17 +266,19 @@ class LeaseExpiry:
         self._journal = journal
         self._next_txid = next_txid
         self._monotonic = monotonic
-        self._seen_at: dict[int, float] = {}  # by commit timestamp of a row: the monotonic time when it was first seen
+        self._deadlines: dict[int, float] = {}  # by commit timestamp of a row: the monotonic time of its revocation
         self._polled_at = -math.inf
 
     def poll(self) -> None:
         """Revoke the expired leases. Call this once a second, while this node is in charge."""
         view, now = self._view, self._monotonic()
-        seen_at = self._seen_at if now - self._polled_at < GRACE_SECONDS else {}  # the holders were cut off too
-        self._seen_at, self._polled_at = {}, now
+        deadlines = self._deadlines if now - self._polled_at < GRACE_SECONDS else {}  # the holders were cut off too
+        self._deadlines, self._polled_at = {}, now
         for number, row, commit_ts in list(_held(view)):
-            watched = now - self._seen_at.setdefault(commit_ts, seen_at.get(commit_ts, now))
-            if watched > GRACE_SECONDS and max(watched, (view.snapshot - commit_ts) / 1e6) > EXPIRY_SECONDS:
+            # A jump of the leader's clock expires all leases together, so the grace period begins only then.
+            left_seconds = GRACE_SECONDS if view.snapshot - commit_ts > EXPIRY_SECONDS * 1e6 else EXPIRY_SECONDS
+            self._deadlines[commit_ts] = min(deadlines.get(commit_ts, math.inf), now + left_seconds)
+            if now > self._deadlines[commit_ts]:
                 logger.warning("%s has not renewed its lease: revoking the node number %d", row.name, number)
-                self._seen_at[commit_ts] = now  # if this fails, try again later
+                del self._deadlines[commit_ts]  # if this fails, try again later
                 self._journal.propose(_change(view, self._next_txid(), number, LeaseRow(row.mark_us)), lambda _: None)

@@ -152,7 +152,10 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the new connection as unauthenticated. Its first byte will show whether it uses TLS."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        self._connections.pending.enter(self._transport, transport.get_extra_info("peername")[0])
+        if (peer := transport.get_extra_info("peername")) is None:  # The client has already reset the connection.
+            self._transport.abort()
+        else:
+            self._connections.pending.enter(self._transport, peer[0])
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the connection after either side has closed it."""

@@ -3,7 +3,8 @@
 The engine trusts declared types. If a fault lets text pass for a number, that text could break a table for all its
 readers, or inject SQL into a function that needs no quotes around a number. Every stored row, and every argument of a
 SECURITY DEFINER routine, is therefore checked. The check is msgspec's typed decoding of the stored form, which takes
-one call per row. It does not cover lengths, domain constraints, or the syntax of types such as jsonb.
+one call per row. It knows only a type's form (`storage.catalog.type_oids`), so it does not cover lengths, domain
+constraints, the syntax of types that are stored as text, or the bounds of user-defined ranges of floats and strings.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from types import GenericAlias
 from typing import Annotated, Any
 from uuid import UUID
 
-from msgspec import Meta, ValidationError, msgpack
+from msgspec import Meta, ValidationError, defstruct, msgpack
 
 from frontend.errors import SqlError
 from frontend.types import oids
@@ -40,13 +41,13 @@ _SCALARS: dict[int, Any] = {
     **dict.fromkeys((*_TEXTS, type_oids.CASELESS_TEXT, type_oids.HSTORE, type_oids.LTREE), str),
     **dict.fromkeys(_BYTES, memoryview),
 }
-"""The stored representation of each form (see `storage.catalog.type_oids`) that is not stored as a list."""
+"""The stored representation of each form that is not stored as a list."""
 
 _RANGE_MEMBER = int | Annotated[str, Meta(pattern=r"\A(?:[\[(][\])]|[-+.0-9E]*+|-?Infinity|NaN)\Z")]
 _LIST_MEMBERS: dict[int, Any] = {
     **dict.fromkeys((oids.INTERVAL, oids.TIMETZ, oids.TID, *VECTOR_ELEMENTS), int),
     **dict.fromkeys((*RANGE_SUBTYPES, *MULTIRANGE_RANGES), _RANGE_MEMBER),
-    **dict.fromkeys((type_oids.PLAIN_RANGE, type_oids.PLAIN_MULTIRANGE), float | str | memoryview),
+    **dict.fromkeys((type_oids.PLAIN_RANGE, type_oids.PLAIN_MULTIRANGE), Any),  # The form hides the subtype.
 }
 """For the other forms, what their lists may contain at the innermost level."""
 
@@ -68,18 +69,23 @@ def checked_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], byte
 
 @lru_cache(256)
 def _row_check(fields: tuple[Field, ...]) -> Callable[[bytes], object]:
-    return msgpack.Decoder(_row(fields)).decode
+    return msgpack.Decoder(GenericAlias(tuple, tuple(map(_field, fields)))).decode
 
 
-def _row(fields: Sequence[Field]) -> Any:
-    return GenericAlias(tuple, tuple([Any if field.dropped else _field(field) for field in fields]))
+@lru_cache(256)
+def _composite(fields: tuple[Field, ...]) -> Any:
+    """Return a Struct, which msgspec analyzes only once, however often other types contain it."""
+    members = [(f"field{place}", _field(field)) for place, field in enumerate(fields)]
+    return defstruct("Composite", members, array_like=True, forbid_unknown_fields=True)
 
 
 def _field(field: Field) -> Any:
+    if field.dropped:
+        return Any
     form = type_oids.form_of(field.type)
     if form not in (oids.RECORD, oids.RECORDARRAY):
         return _value(form)
-    row = _row(field.fields) | None
+    row = _composite(field.fields) | None
     return row if form == oids.RECORD else GenericAlias(tuple, (list[int], GenericAlias(list, row))) | None
 
 
@@ -90,6 +96,8 @@ def _value(form: int) -> Any:
     member = _LIST_MEMBERS.get(base) or _SCALARS.get(base) or _SCALARS.get(type_oids.ALIKE.get(base, 0))
     if member is None:  # A type that only system catalogs and functions use
         return Any
+    if member is Any:
+        return list | None
     depth = (DIMENSIONS_MAX if element else 0) + (base in _LIST_MEMBERS) + (base in MULTIRANGE_RANGES)
     found = member | None
     for level in range(depth, 0, -1):

@@ -77,6 +77,7 @@ class StartupHandler(asyncio.Protocol):
     """
 
     _is_private = False  # see `Caller`
+    _peer: tuple[str | None, int]
 
     def __init__(self, listener: Endpoint, hello: bytes = b"", *, is_direct: bool = False) -> None:
         self._listener = listener
@@ -104,7 +105,13 @@ class StartupHandler(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the new connection as unauthenticated."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        self._listener.pending_connections.enter(self._transport, self._address()[0])
+        if (peer := self._find_peer()) is None:
+            # After a TCP reset the address is gone, but the data can still be read. No rule applies to such a client.
+            self._done = True
+            self._transport.abort()
+            return
+        self._peer = peer
+        self._listener.pending_connections.enter(self._transport, self._peer[0])
         if self._hello:
             assert self._listener.tls is not None
             self._ssl_answered = self._gss_answered = True
@@ -254,7 +261,7 @@ class StartupHandler(asyncio.Protocol):
 
     @property
     def _offered_tls(self) -> ServerTls | None:
-        return None if self._address()[0] is None else self._listener.tls
+        return None if self._peer[0] is None else self._listener.tls
 
     def _begin_direct_tls(self) -> None:
         tls = self._offered_tls
@@ -292,10 +299,13 @@ class StartupHandler(asyncio.Protocol):
         connected: socket.socket = self._transport.get_extra_info("socket")
         return connected
 
-    def _address(self) -> tuple[str | None, int]:
+    def _find_peer(self) -> tuple[str | None, int] | None:
+        """Return the client's (address, port), which is (None, -1) on a Unix socket, or None if that is unknown."""
         assert self._transport is not None
         peer = self._transport.get_extra_info("peername")
-        return (peer[0], peer[1]) if isinstance(peer, tuple) else (None, -1)
+        if isinstance(peer, tuple):
+            return peer[0], peer[1]
+        return (None, -1) if peer is not None and self._socket().family == socket.AF_UNIX else None
 
     # --- the first packets ----------------------------------------------------------------------------------------
 
@@ -374,7 +384,7 @@ class StartupHandler(asyncio.Protocol):
                         severity="FATAL",
                     )
 
-        address, port = self._address()
+        address, port = self._peer
         tls = self._encryption
         self._caller = Caller(user, database, address, tls is not None, replication == "true", self._is_private)
         self._rule = self._listener.admission.rule_for(self._caller)
@@ -498,7 +508,7 @@ class StartupHandler(asyncio.Protocol):
 
         Using the uid keeps local users from throttling each other.
         """
-        address = self._address()[0]
+        address = self._peer[0]
         return network_of(address) if address is not None else f"user {user_of(self._socket())}"
 
     def _sasl_first(self, data: bytes) -> None:
@@ -517,6 +527,8 @@ class StartupHandler(asyncio.Protocol):
         """Hand the transport over to a `PostgresConnection`."""
         assert self._startup is not None
         assert self._transport is not None
+        if self._startup.is_revoked():  # The client decides how long the exchange takes.
+            raise SqlError("28P01", f'password authentication failed for user "{self._startup.user}"', severity="FATAL")
         self._done = True
         self._deadline.cancel()
         self._listener.pending_connections.leave(self._transport)
@@ -532,7 +544,7 @@ class RelayedStartup(StartupHandler):
         super().__init__(listener)
         self._peer = peer
 
-    def _address(self) -> tuple[str, int]:
+    def _find_peer(self) -> tuple[str, int]:
         return self._peer
 
 

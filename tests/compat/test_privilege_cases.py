@@ -20,7 +20,7 @@ from frontend.sql import functions
 from frontend.sql.binder.statement import _CHECK_DOMAINS
 from tests.compat.random_security.sessions import Pair, Session
 from tests.oracle import Oracle
-from tests.server import Server
+from tests.server import ScaleOut, Server
 
 SECRET = "TOPSECRET"
 SETUP = f"""
@@ -169,6 +169,47 @@ def test_ddl_in_a_function_leaves_no_stale_copy_or_values(boreal: Server, oracle
             connection.pgconn.prepare(b"s", f"INSERT INTO t VALUES {rows}".encode())
             connection.execute(f"EXECUTE s(f(){', 1' * 1499})".encode())
             assert connection.execute("SELECT DISTINCT a + 1 FROM t").fetchall() == [(17,)]
+
+
+@pytest.mark.parametrize("change", ["SET search_path = o", "ALTER SCHEMA r RENAME TO q; ALTER SCHEMA o RENAME TO r"])
+def test_a_trigger_cannot_redirect_copy(boreal: Server, oracle: Oracle, change: str) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        sessions = pair.connect()
+        sessions.require(
+            f"""{SETUP}; SET search_path = r; CREATE TABLE o.t (a int, b int); CREATE TABLE t (a int, b int DEFAULT 1);
+            CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {change}; RETURN NULL; END';
+            CREATE TRIGGER f BEFORE INSERT ON t EXECUTE FUNCTION f(); CREATE VIEW public.v AS TABLE t"""
+        )
+        for session in sessions:
+            with session.connection.cursor().copy("COPY t FROM STDIN (DEFAULT 'D')") as copy:
+                copy.write("7\tD\n")
+            assert session.connection.execute("TABLE public.v").fetchall() == [(7, 1)]
+
+
+@pytest.mark.long
+def test_a_value_does_not_assume_the_type_that_reuses_its_oid() -> None:
+    """A variable outlives its rolled-back type, whose OID another gateway then gives to a domain over json."""
+    make = "CREATE DOMAIN gone AS text; EXECUTE 'SELECT ''not json''::gone AS a' INTO r"
+    undone = f"BEGIN {make}; RAISE 'undo'; EXCEPTION WHEN raise_exception THEN END", f"{make}; ROLLBACK; COMMIT"
+    use = "INSERT INTO t VALUES (r.a)"
+    wait = "PERFORM pg_sleep(0.01)"
+    with ThreadPoolExecutor() as pool, ScaleOut(gateways=2) as cluster, cluster.gateways[0].connect() as other:
+        other.execute("CREATE TABLE t (a json)")
+        for number, undo in enumerate(undone):
+            with cluster.gateways[1].connect() as attacker:
+                body = f"{undo}; PERFORM nextval('s'); WHILE to_regtype('d{number}') IS NULL LOOP {wait}; END LOOP"
+                other.execute("DROP SEQUENCE IF EXISTS s; CREATE SEQUENCE s")
+                running = pool.submit(attacker.execute, f"DO $$DECLARE r record; BEGIN {body}; {use}; END$$")
+                while not (running.done() or other.execute("SELECT 1 FROM s WHERE is_called").fetchall()):
+                    time.sleep(0.01)
+                other.execute(f"CREATE DOMAIN d{number} AS json")
+                with pytest.raises(errors.AdminShutdown, match="concurrent DDL"):
+                    running.result()
+                assert attacker.closed
+        with cluster.gateways[1].connect() as harmless:
+            harmless.execute(f"DO $$DECLARE r record; BEGIN {undone[0]}; END$$")
+            other.execute("CREATE DOMAIN later AS json")
+            assert harmless.execute("TABLE t").fetchall() == []
 
 
 def test_a_forked_worker_undoes_the_same_settings_as_the_node(boreal: Server, oracle: Oracle) -> None:

@@ -238,7 +238,7 @@ def _prepared(
     without_default = [column.name for column in columns if column.default is None and not column.identity]
     decoder = make_decoder(options, names, without_default)
     yield TICK
-    inserter = _Inserter(client, node.relation, table, columns, options, recoder)
+    inserter = _Inserter(client, table, columns, options, recoder)
     with inserter.using_tables():
         inserter.begin()
     return options, recoder, decoder, inserter
@@ -308,7 +308,6 @@ class _Inserter:
     def __init__(
         self,
         client: Client,
-        name: ast.RelationName | None,
         table: Table,
         columns: list[TableColumn],
         options: CopyOptions,
@@ -316,7 +315,6 @@ class _Inserter:
     ) -> None:
         binary = options.format == "binary"
         self._client = client
-        self._name = name or ast.RelationName(name=table.name)
         self.table = table
         self.columns = columns
         self._convert = [_field_input(client, column, binary, recoder) for column in columns]
@@ -354,9 +352,14 @@ class _Inserter:
     def _planned(self, columns: Sequence[TableColumn]) -> PlannedStatement:
         """Plan a single-row INSERT with one parameter for each of `columns`."""
         client = self._client
+        # A trigger may have changed search_path or renamed the schema since COPY began.
+        objects = client.context.catalog.objects
+        table = objects.get(self.table.oid)
+        if not isinstance(table, Table | View):
+            raise SqlError("42P01", f'relation "{self.table.name}" does not exist')
         values: list[ast.Expression] = [ast.Parameter(number=number) for number in range(1, len(columns) + 1)]
         insert = ast.Insert(
-            relation=self._name,
+            relation=ast.RelationName(name=table.name, schema=objects[table.schema].name),
             columns=[ast.InsertColumn(name=column.name) for column in columns],
             query=ast.Select(values=[values]) if columns else None,
             overriding="system" if any(column.identity for column in columns) else None,

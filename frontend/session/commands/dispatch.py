@@ -111,6 +111,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
     elif isinstance(node, DDL_STATEMENTS):
         result = yield from client.runner.execute(partial(_run_ddl, client, node, arguments))
+        yield TICK  # Each statement of a pipeline begins a new time slice, so a slow one must end its own.
     elif isinstance(node, ast.UnsupportedStatement):
         raise unsupported(node.name)
     else:

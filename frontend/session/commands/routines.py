@@ -400,7 +400,7 @@ class SessionRoutines:
             if commits:
                 self.tasks.run_here(self._runner.commit())
             else:
-                block.rollback()
+                self._roll_back(block.rollback)
             block.set_modes(modes)
         finally:
             self._is_top, self.context.known_scope = True, 0
@@ -409,6 +409,17 @@ class SessionRoutines:
             block.begin_compound()
             block.compounds[-1].restorers["ended"] = partial(_cannot_retry, "ended a transaction")
         self.context.transaction_us = postgres_now()
+
+    def _roll_back(self, rollback: Callable[[], Value]) -> Value:
+        """Call `rollback`, and remember the OIDs that it frees, because variables keep their values and types."""
+        block, context = self._block, self.context
+        if block.draft is None:
+            return rollback()
+        allocated = block.draft.new_oids.copy()
+        result = rollback()
+        context.undone_oids += allocated[len(block.draft.new_oids) if block.draft else 0 :]
+        context.check_undone_oids()
+        return result
 
     # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -509,6 +520,7 @@ class SessionRoutines:
         if self._is_read_only and not isinstance(node, _CURSOR_COMMANDS):
             name = text.split(maxsplit=1)[0].upper()
             raise SqlError("0A000", f"{name} is not allowed in a non-volatile function")
+        self.tick()  # A command may spend nearly all its time where the watchdog cannot preempt it.
         if isinstance(node, ast.Do):
             if client.gateway.profile.is_strict:
                 check_syntax(node)
@@ -607,7 +619,7 @@ class SessionRoutines:
                 raise conflict
             for _ in block.prepare_rollback_to(INTERNAL_SAVEPOINT):
                 self.tick()
-            self._client.portals.rolled_back_to(block.rollback_to(INTERNAL_SAVEPOINT))
+            self._client.portals.rolled_back_to(self._roll_back(partial(block.rollback_to, INTERNAL_SAVEPOINT)))
         if is_ours:
             note_error(self._client, error)  # A handler must not hide a denial from the audit log.
         self.context.known_scope = 0

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import PLANNABLE, describe
 from frontend.offload.offloadable import TEXT_HERE_MAX
-from frontend.offload.tasks import Signal
+from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands import bulk_values, copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol.read_barrier import reads_now
@@ -111,6 +111,8 @@ def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | 
             raise in_failed_transaction()
         begin_statement(client)
         block.implicit_several = several and not block.in_block
+        if place:
+            yield TICK
         if several and block.takes_snapshot and reads_now(client, statement.statement):
             client.context.catch_up()
         run = partial(_run_statement, client, statement, None if several else whole)

@@ -116,6 +116,8 @@ class Client:
         """Clean up session state at the end of every transaction. Hot path."""
         if self.portals.by_name:
             self.portals.transaction_ended(committed)
+        if self.context.undone_oids and not (self.portals.by_name or self.context.routines.depth):
+            self.context.undone_oids.clear()
         self.context.end_transaction()
         if self.block.temporary is not None:
             self.context.sequences.forget_dropped(self.block.newest_catalog)

@@ -77,6 +77,7 @@ class SessionContext:
         login_role_oid: The role that logged in. Roles are identified by OID, so a new role with the name of a dropped
             one is a different role.
         session_role_oid, role_oid: The roles set by SET SESSION AUTHORIZATION and SET ROLE.
+        undone_oids: The OIDs that routines have allocated and rolled back, while variables or cursors may have them.
     """
 
     __slots__ = (
@@ -84,7 +85,7 @@ class SessionContext:
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
         "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role", "is_restricted",
-        "plan_scope", "known_scope",
+        "plan_scope", "known_scope", "undone_oids",
     )  # fmt: skip
 
     system: SystemInformation
@@ -124,6 +125,7 @@ class SessionContext:
         self.firing: list[TriggerData | None] = []
         self._scope = self.plan_scope = self.known_scope = 0
         self._scope_key: object = None
+        self.undone_oids: list[int] = []
 
     # ── time ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -202,6 +204,7 @@ class SessionContext:
     @property
     def definitions(self) -> Catalog:
         block = self.block
+        self.check_undone_oids()
         return block.catalog.with_protection_of(block.authority, with_calls_resolved, is_historical=block.is_historical)
 
     @property
@@ -346,12 +349,24 @@ class SessionContext:
         )
         if key != self._scope_key:
             self._scope_key = None  # planning can be interrupted between any two instructions
+            self.check_undone_oids()
             self._scope, self.plan_scope = self.gateway.scopes(
                 catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_historical
             )
             self._scope_key = key
         self.known_scope = self._scope
         return self._scope
+
+    def check_undone_oids(self) -> None:
+        """End the session with 57P01 if another node has given one of `undone_oids` to a type.
+
+        A rolled-back OID is free on other nodes, and the values that outlived the rollback would assume the new type.
+        """
+        newest = self.block.newest.catalog
+        for oid in self.undone_oids:
+            if newest.user_type(oid) or newest.relation_of_type(oid):
+                detail = "Another node has reused the OID of a type that a routine has created and rolled back."
+                raise SqlError("57P01", "terminating connection due to concurrent DDL", detail=detail, severity="FATAL")
 
     @property
     def search_path(self) -> Sequence[str]:

@@ -329,6 +329,7 @@ class DraftMark(NamedTuple):
     catalog: Catalog
     changes: frozenset[int]
     base: Catalog
+    new_oid_count: int
 
 
 class CatalogDraft:
@@ -341,10 +342,12 @@ class CatalogDraft:
         catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
             passed to the constructor.
         touched: The OIDs of the objects that the running DDL statements have changed, in order.
+        new_oids: The OIDs that the transaction has allocated and not rolled back, except temporary ones.
     """
 
     __slots__ = (
-        "_allocator", "_base", "_bytes", "_node_formats", "_over", "_record_bytes", "_transaction", "catalog", "touched"
+        "_allocator", "_base", "_bytes", "_node_formats", "_over", "_record_bytes", "_transaction", "catalog",
+        "new_oids", "touched",
     )  # fmt: skip
 
     def __init__(
@@ -363,6 +366,7 @@ class CatalogDraft:
         self._bytes = 0
         self._record_bytes: dict[int, int] = {}
         self.touched: list[int] = []
+        self.new_oids: list[int] = []
 
     def over(self, newest: Catalog) -> Catalog:
         """Return the newer catalog `newest` with this transaction's uncommitted DDL applied. `self` is unchanged.
@@ -407,6 +411,7 @@ class CatalogDraft:
             return self._allocator.temporary_oid(self.catalog)
         oid = self._allocator.oid(self._transaction, self.catalog)
         self._transaction.put(identifier_key(oid), b"\x01", UNIQUE_PUT)
+        self.new_oids.append(oid)
         return oid
 
     def new_type_oid(self, kept_as: int) -> int:
@@ -414,6 +419,7 @@ class CatalogDraft:
         number = self._allocator.type_number(self._transaction)
         oid = type_oids.type_oid(kept_as, number)
         self._transaction.put(_TYPE_PREFIX + _U32.pack(number), _U32.pack(oid), UNIQUE_PUT)
+        self.new_oids.append(oid)
         return oid
 
     def new_storage_id(self, table_oid: int) -> int:
@@ -556,7 +562,7 @@ class CatalogDraft:
 
         This is cheap because catalogs are immutable.
         """
-        return DraftMark(self.catalog, frozenset(self._transaction.catalog_changes), self._base)
+        return DraftMark(self.catalog, frozenset(self._transaction.catalog_changes), self._base, len(self.new_oids))
 
     def restore(self, mark: DraftMark) -> None:
         """Undo the in-memory catalog changes made since `mark` was taken.
@@ -564,6 +570,7 @@ class CatalogDraft:
         The session must also call `Transaction.rollback_to`, which undoes the catalog rows.
         """
         self.catalog = mark.catalog
+        del self.new_oids[mark.new_oid_count :]
         if mark.base is not self._base:  # The draft was rebased after the mark was taken.
             changes = {oid: mark.catalog.objects.get(oid) for oid in mark.changes}
             self.catalog = self._base.replace(changes, next(own_versions)) if changes else self._base

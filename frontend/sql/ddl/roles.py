@@ -22,7 +22,7 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.setting_values import changed_settings, written_value
 from frontend.sql.parser import ast
 from frontend.types.catalog_timestamps import to_catalog_timestamp
-from frontend.wire.auth.scram import make_verifier, parse_verifier, password_matches
+from frontend.wire.auth.scram import SCRAM, VERIFIER_LENGTH_MAX, make_verifier, parse_verifier, password_matches
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
 
 if TYPE_CHECKING:
@@ -164,6 +164,9 @@ def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> 
     if password is None:
         return None
     assert isinstance(password, str)
+    if len(password) > VERIFIER_LENGTH_MAX and password.startswith(f"{SCRAM}$"):
+        detail = f"Encrypted passwords must be no longer than {VERIFIER_LENGTH_MAX} bytes."
+        raise SqlError("54000", "encrypted password is too long", detail=detail)
     verifier = parse_verifier(password)
     if verifier is not None and verifier.iterations > ITERATIONS_MAX:
         raise unsupported(f"a SCRAM verifier of more than {ITERATIONS_MAX} iterations")

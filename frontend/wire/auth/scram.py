@@ -31,6 +31,8 @@ SCRAM = "SCRAM-SHA-256"
 SCRAM_PLUS = "SCRAM-SHA-256-PLUS"
 DEFAULT_ITERATIONS = 4096
 SALT_BYTES = 16
+VERIFIER_LENGTH_MAX = 512
+"""The limit of PostgreSQL 18. A verifier's salt is sent to clients that have not logged in."""
 _NORMALIZED_LENGTH_MAX = 1024
 SASL_MESSAGE_BYTES_MAX = 1024
 PASSWORD_MESSAGE_BYTES_MAX = 65535
@@ -60,7 +62,7 @@ _VERIFIER = re.compile(r"SCRAM-SHA-256\$(\d{1,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9
 
 def parse_verifier(text: str) -> ScramVerifier | None:
     """Parse a verifier in PostgreSQL's format. Return None if `text` is not one, and so is a plain password."""
-    match = _VERIFIER.fullmatch(text)
+    match = _VERIFIER.fullmatch(text) if len(text) <= VERIFIER_LENGTH_MAX else None
     if match is None or int(match[1]) < 1:
         return None
     try:

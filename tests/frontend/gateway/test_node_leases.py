@@ -132,6 +132,17 @@ def test_a_later_gateway_needs_only_seconds_to_clean_up_after_a_dead_one(cluster
     assert not list(cluster.locks[MEMBER].queues())
 
 
+def test_a_jump_of_the_journals_clock_ends_no_lease(cluster: Cluster) -> None:
+    lease, jump_seconds = Host(cluster, 2).start(), 0
+    view = cluster.views[MEMBER]
+    expiry = LeaseExpiry(view, Host(cluster, MEMBER), lease.ids.next, lambda: cluster.now - jump_seconds)
+    pass_seconds(cluster, GRACE_SECONDS + 2, expiry.poll, lease.maintain)
+    cluster.now += (jump_seconds := 86400)
+    Host(cluster, 3).start()
+    pass_seconds(cluster, GRACE_SECONDS + 2, expiry.poll, lease.maintain)
+    assert not has_left(view, lease.number)
+
+
 def test_an_outage_of_the_journal_ends_no_lease(cluster: Cluster) -> None:
     early, late, expiry = Host(cluster, 2).start(), Host(cluster, 3).start(), expiry_of(cluster)
     expiry.poll()

@@ -175,6 +175,18 @@ def test_a_long_password_is_not_normalized(node: WatchedNode) -> None:
     assert node.run(f"DO $$BEGIN EXECUTE format('ALTER ROLE mal PASSWORD %L', {MARKS}); END$$", 60_000) == ""
 
 
+@soak
+def test_verifiers_are_cheap(node: WatchedNode) -> None:
+    key = "A" * 43 + "="
+    alter = f"ALTER ROLE mal PASSWORD 'SCRAM-SHA-256$100000:{{}}${key}:{key}';"
+    assert node.run(alter.format("AAAA" * 200), 60_000) == "54000"
+    assert node.run(f"DO $$BEGIN LOOP {alter.format('AAAA')} END LOOP; END$$", 150) == "57014"
+    assert node.run(alter.format("AAAA") * 100, 60_000) == ""
+    with ThreadPoolExecutor() as threads, node.session.transaction():
+        node.watch(pipeline := threads.submit(node.session.cursor().executemany, alter.format("AAAA"), [()] * 100), 600)
+        pipeline.result()
+
+
 def test_a_call_in_a_worker_returns_its_result_or_its_error(node: WatchedNode) -> None:
     session, text = node.session, "a" + "\u0301\u0316" * 2500
     session.execute("RESET ALL")

@@ -8,6 +8,10 @@ from typing import Any
 import psycopg
 import pytest
 
+from frontend.errors import SqlError
+from frontend.types.representations import checked_encoder
+from storage.catalog.objects import Column
+from storage.catalog.type_oids import ALIKE, ELEMENT_FORMS
 from tests.frontend.types.literals import INPUTS
 from tests.server import Server
 
@@ -75,3 +79,11 @@ def test_valid_literals_are_accepted(connection: Connection, name: str) -> None:
         connection.execute(f"create function definer({name}) returns int language sql security definer as 'select 1'")
         query = f"select definer(t::{name}) from unnest(%s::text[]) t where pg_input_is_valid(t, %s)"
         assert connection.execute(query, (texts, name)).fetchall()
+
+
+def test_every_form_is_checked() -> None:
+    for form in (*ELEMENT_FORMS, *ELEMENT_FORMS.values(), *ALIKE):
+        encode = checked_encoder([Column(number=1, name="", type=form)])
+        encode([None])
+        with pytest.raises((SqlError, KeyError)):
+            encode([{"no value": "is a dictionary"}])

@@ -17,7 +17,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import pytest
+from scramp import ScramClient
 
+from frontend.wire.auth.scram import make_verifier
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import message
@@ -454,6 +456,23 @@ def test_invalid_sasl_messages_are_rejected() -> None:
                 assert received is not None
                 assert error_fields(received[1])["C"] == state
                 assert client.at_end()
+
+
+def test_a_password_that_changes_during_the_exchange_is_refused() -> None:
+    verifiers, scram = {"postgres": str(make_verifier("old"))}, ScramClient(["SCRAM-SHA-256"], "postgres", "old")
+    with (
+        Served(admission=admission("host all all all scram-sha-256", verifiers.get)) as served,
+        closing_raw(RawClient.to(("127.0.0.1", served.port))) as client,
+    ):
+        replies, first = (body for _, body in iter(client.read, None)), scram.get_client_first().encode()
+        client.send(startup_packet(user="postgres"))
+        next(replies)
+        client.send(message(b"p", b"SCRAM-SHA-256\0" + struct.pack("!i", len(first)) + first))
+        scram.set_server_first(next(replies)[4:].decode())
+        verifiers["postgres"] = str(make_verifier("new"))
+        client.send(message(b"p", scram.get_client_final().encode()))
+        next(replies)
+        assert error_fields(next(replies))["C"] == "28P01"
 
 
 def test_drain() -> None:
