@@ -544,7 +544,7 @@ class RelayedStartup(StartupHandler):
         super().__init__(listener)
         self._peer = peer
 
-    def _find_peer(self) -> tuple[str, int]:
+    def _find_peer(self) -> tuple[str | None, int]:
         return self._peer
 
 
