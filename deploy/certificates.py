@@ -288,6 +288,7 @@ def peer_contexts(ca_file: str, certificate_file: str, key_file: str) -> tuple[s
             files = f"peer_certificate_file {certificate_file}, peer_key_file {key_file}"
             raise CertificateError(f"{files}: {error}") from error
         made.append(context)
+    made[0].num_tickets = 0  # A resumed session would outlive its certificate.
     return made[0], made[1]
 
 

@@ -56,6 +56,8 @@ def load_server_tls(
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_cert_chain(certificate_file, key_file)
     context.set_alpn_protocols([ALPN])
+    context.options |= ssl.OP_NO_TICKET  # A resumed session skips the verification of the client's certificate.
+    context.num_tickets = 0
     if client_ca_file is not None:
         context.verify_mode = ssl.CERT_OPTIONAL
         context.load_verify_locations(client_ca_file)

@@ -23,6 +23,7 @@ import socket
 import struct
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from typing import NamedTuple, Protocol
 
 from cryptography import x509
@@ -268,12 +269,13 @@ class Authenticator:
             certificate: The DER-encoded certificate, or None if the client sent none.
 
         Raises:
-            SqlError: FATAL 28000 if a required certificate is missing or its common name does not map to `user`.
+            SqlError: FATAL 28000 if a required certificate is missing, has expired, or does not map to `user`.
         """
         wanted = rule.options.get("clientcert")
         if wanted is None:
             return
-        if certificate is None:
+        # An HTTP connection logs in with each request, which may be long after its handshake.
+        if certificate is None or x509.load_der_x509_certificate(certificate).not_valid_after_utc < datetime.now(UTC):
             raise SqlError("28000", "connection requires a valid client certificate", severity="FATAL")
         if wanted == "verify-full":
             name = common_name(certificate)
