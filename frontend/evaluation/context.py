@@ -246,12 +246,12 @@ def plain_context(catalog: Catalog) -> Context:
 
 
 def steps_as(
-    context: Context, role: int, steps: Generator[Step, None, Result], *, restricted: bool = False
+    context: Context, role: int, steps: Generator[Step, None, Result], schema: str = "", *, restricted: bool = False
 ) -> Generator[Step, None, Result]:
     """Run a generator as `role`. The role is not held across yields, where an interruption may abandon a generator."""
     with closing(steps):
         while True:
-            with context.acting_as(role, restricted=restricted):
+            with context.acting_as(role, schema, restricted=restricted):
                 try:
                     step = next(steps)
                 except StopIteration as end:

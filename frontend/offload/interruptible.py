@@ -3,7 +3,8 @@
 **Shared state is never left half changed.** A statement is preempted by an exception that may be raised between any two
 instructions. That is allowed only while every frame on the stack belongs to a module in `PREEMPTIBLE`, so a new module
 is safe by default. Code in those modules that fills a cache for all sessions must build the value separately and store
-it only when it is complete.
+it only when it is complete. It must change a session's state, such as its role, with a context manager from a module
+that is not preemptible. That always exits, because no exception is raised while `is_switching_context`.
 
 **Two kinds of work.** Tasks are generators that `run_offloadable` drives. Inline statements run directly inside a
 message handler and pay nothing for being offloadable, because they are recognized from their stack frames
@@ -152,6 +153,8 @@ def offloadable_session(frame: FrameType | None) -> OffloadSessionState | None:
     Raises:
         ValueTooLarge: The work cannot be offloaded, but is inside an `OPTIONAL` function that can be abandoned.
     """
+    if is_switching_context(frame):
+        return None
     called: FrameType | None = None
     is_optional = False
     while frame is not None:
@@ -192,6 +195,13 @@ def _plans_many_relations(frame: FrameType) -> bool:
         return False
     statement = frame.f_locals.get("bound") or frame.f_locals.get("binding")
     return statement is not None and len(statement.relations) >= MANY_RELATIONS
+
+
+def is_switching_context(innermost: FrameType | None) -> bool:
+    """Check whether the running frame enters or leaves a `with` block, so that an exception would skip its cleanup."""
+    return innermost is not None and (
+        innermost.f_code.co_name in ("__enter__", "__exit__") or innermost.f_globals.get("__name__") == "contextlib"
+    )
 
 
 def is_preemptible(frame: FrameType) -> bool:

@@ -39,7 +39,7 @@ from frontend.evaluation.safepoints import (
     ROUTINE_STEPS,
     SUSPENDABLE,
 )
-from frontend.offload.interruptible import OFFLOADABLE_STEP, is_preemptible
+from frontend.offload.interruptible import OFFLOADABLE_STEP, is_preemptible, is_switching_context
 from frontend.offload.tasks import TaskRunner, schedule_slice
 from storage import waiting
 
@@ -142,7 +142,7 @@ class Watchdog:
         task = task_to_preempt(frame)
         if task is not None:
             task.preempt()
-        elif isinstance(waiter, waiting.Job) and _is_evaluating(frame):
+        elif isinstance(waiter, waiting.Job) and _is_evaluating(frame) and not is_switching_context(frame):
             if excess is not None:
                 raise excess
             pending = waiting.Pending()
@@ -213,6 +213,8 @@ def task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
     only once the snapshot is fixed. Return None for offloadable work, which is offloaded instead, and for `OPTIONAL`
     work, which is abandoned if it takes too long.
     """
+    if is_switching_context(frame):
+        return None
     can_wait, innermost = False, frame
     while frame is not None:
         code = frame.f_code

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import cache, lru_cache
+from operator import itemgetter, length_hint
 from types import GenericAlias
 from typing import Annotated, Any
 from uuid import UUID
@@ -19,12 +20,16 @@ from uuid import UUID
 from msgspec import Meta, ValidationError, defstruct, msgpack
 
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size, value_bytes
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX, VECTOR_ELEMENTS
-from frontend.types.registry import element_type
+from frontend.types.registry import element_type, is_short, is_string
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, Field
-from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, RecordMismatch, row_encoder
+from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, RecordMismatch, encode_value, row_encoder
+
+UNMEASURED_COLUMNS_MAX = 4
+"""The number of columns of unbounded size up to which a row is encoded without being measured."""
 
 _INTEGERS = oids.INT8, oids.OID, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.PG_LSN, oids.XID8
 _TEXTS = oids.TEXT, oids.BPCHAR, oids.CHAR, oids.JSONB, oids.REFCURSOR, oids.ACLITEM
@@ -53,7 +58,11 @@ _LIST_MEMBERS: dict[int, Any] = {
 
 
 def checked_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
-    """Build a `row_encoder` that raises 42804 if a value does not have the representation of its column's type."""
+    """Build a `row_encoder` that raises 42804 if a value does not have the representation of its column's type.
+
+    Many columns can share one large value, which encoding expands. A wide row therefore passes `check_value_size`,
+    without its largest value, whose size is the caller's concern.
+    """
     encode = row_encoder(columns)
     check = _row_check(tuple([Field("", column.type, column.fields, column.dropped) for column in columns]))
 
@@ -64,7 +73,32 @@ def checked_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], byte
             raise SqlError("42804", "a value does not have its declared type", detail=f"{error}.") from None
         return data
 
-    return encode_checked
+    places = [place for place, column in enumerate(columns) if _may_be_large(column)]
+    if len(places) <= UNMEASURED_COLUMNS_MAX:
+        return encode_checked
+    large_values = itemgetter(*places)
+    size_bytes: Callable[[Any], int] = length_hint if all(is_string(columns[n].type) for n in places) else value_bytes
+
+    def encode_wide(row: Sequence[Any]) -> bytes:
+        sizes = [*map(size_bytes, large_values(row))]
+        if sum(sizes) > VALUE_BYTES_MAX:
+            check_value_size(sum(sizes) - max(sizes))
+        return encode_checked(row)
+
+    return encode_wide
+
+
+def checked_value(value: Any, column: Column) -> bytes:
+    """Return `encode_value` of a value for the catalog, after checking its size (54000) and its type (42804)."""
+    check_value_size(value_bytes(value))
+    checked_encoder([column])([value])
+    return encode_value(value, column)
+
+
+def _may_be_large(column: Column) -> bool:
+    if column.type == oids.NUMERIC:
+        return column.typmod < 0
+    return not (column.dropped or is_short(column.type) or (is_string(column.type) and 0 < column.typmod < 10_000))
 
 
 @lru_cache(256)

@@ -15,13 +15,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from functools import partial
+from functools import partial, reduce
 from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from frontend.access.privileges import object_kind
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import VALUE_BYTES_MAX
+from frontend.evaluation.large_values import SMALL_BYTES_MAX, UNISOLATED_BYTES_MAX, VALUE_BYTES_MAX, value_bytes
 from frontend.evaluation.safepoints import STATEMENT_METHODS, SUSPENDABLE
 from frontend.gateway.plan_cache import NO_ARGUMENTS
 from frontend.offload.offloadable import run_offloadable
@@ -70,12 +71,13 @@ from frontend.types.column_codecs import (
     each,
 )
 from frontend.types.encodings import IncrementalRecoder, Recoder, binary_recoder, find_encoding, recoder_for
-from frontend.types.registry import binary_decoder, binary_encoder, type_by_oid
+from frontend.types.registry import binary_decoder, binary_encoder, is_short, type_by_oid
 from frontend.wire.client_encoding import copy_data_to_client
 from frontend.wire.codec import messages
 from frontend.wire.codec.copy_in import COPY_DEFAULT, ColumnRows, Decoder, Row, make_decoder
 from frontend.wire.codec.copy_options import CopyOptions
 from frontend.wire.codec.copy_out import BinaryEncoder, make_text_encoder
+from frontend.wire.codec.row_encoder import add_field
 from storage.catalog.objects import AnyView, MaterializedView, Table, View, is_temporary
 from storage.catalog.objects import Column as TableColumn
 from storage.catalog.objects import Sequence as CatalogSequence
@@ -738,10 +740,22 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
     text_recoder = None if code else recoder
     encode = _encoder_of(client, columns, encoder, recoder, options.format, as_stored)
 
+    unbounded = [] if as_stored else [itemgetter(n) for n, column in enumerate(columns) if not is_short(column.type)]
+
+    def send(rows: list[Any]) -> Generator[Signal, None, None]:
+        # Rows are encoded many at a time, and all their fields can share one large value.
+        if sum([value_bytes([*map(field, rows)]) for field in unbounded]) <= UNISOLATED_BYTES_MAX:
+            yield from client.replies.send_rows(encode, rows)
+            return
+        for row in rows:
+            reduce(add_field, map(value_bytes, row), 0)
+            yield from client.replies.send_rows(encode, [row])
+        rows.clear()
+
     beginning = encoder.begin()
     if beginning:
         connection.send(beginning if text_recoder is None else copy_data_to_client(text_recoder, beginning))
-    count = yield from drain(batches, partial(client.replies.send_rows, encode))
+    count = yield from drain(batches, send)
     ending = encoder.finish()
     if ending:
         connection.send(ending)
@@ -764,8 +778,11 @@ def _stored_columns(planned: PlannedStatement) -> StoredColumns | None:
         scan, numbers = plan, plan.attributes
     else:
         return None
+    if sum([len(column.missing or b"") for column in scan.table.columns]) > SMALL_BYTES_MAX:
+        return None  # The stored rows would not show how large they are.
     is_whole = scan.path is None or (scan.path.full and scan.path.index is None and not scan.path.reverse)
-    return (scan.table, numbers) if is_whole and numbers and min(numbers) > 0 else None
+    is_plain = numbers and min(numbers) > 0 and len(set(numbers)) == len(numbers)
+    return (scan.table, numbers) if is_whole and is_plain else None
 
 
 def _stored_rows(state: ExecutionState, table: Table) -> Iterator[list[Any]]:

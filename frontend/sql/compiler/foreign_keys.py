@@ -1097,11 +1097,12 @@ class _ActionTriggers:
     def _in_action(self, call: Callable[..., Any], *arguments: object) -> Any:
         """Make a call as if inside PostgreSQL's trigger for the action, which counts for pg_trigger_depth."""
         context = self._state.context
-        context.firing.append(None)
+        depth = len(context.firing)
         try:
+            context.firing.append(None)
             return call(*arguments)
         finally:
-            context.firing.pop()
+            del context.firing[depth:]
 
     def context_line(self, error: SqlError) -> str:
         """Return the line of CONTEXT for the action."""

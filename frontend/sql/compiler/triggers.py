@@ -51,15 +51,16 @@ class _Compiled(NamedTuple):
 
 def _call(state: ExecutionState, trigger: Trigger, data: TriggerData, old: Row | None, new: Row | None) -> Row | None:
     context = state.context
-    context.firing.append(data)
+    depth = len(context.firing)
     try:
+        context.firing.append(data)
         if trigger.function < FIRST_USER_OID:
             from frontend.builtin.procs import proc_by_oid
 
             return BUILTIN_TRIGGERS[proc_by_oid(trigger.function).name](context, data, old, new)
         return context.routines.trigger_function(trigger.function, data.relation)(state, data, old, new)
     finally:
-        context.firing.pop()
+        del context.firing[depth:]
 
 
 class Changes:

@@ -34,7 +34,7 @@ from frontend.sql.parser import ast
 from frontend.sql.planner.statistics import forget_columns
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
-from frontend.types.representations import checked_encoder
+from frontend.types.representations import checked_value
 from storage.catalog.objects import (
     AnyView,
     Column,
@@ -47,7 +47,6 @@ from storage.catalog.objects import (
     View,
 )
 from storage.catalog.type_oids import is_user_type
-from storage.encoding.rows import encode_value
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Work
@@ -121,8 +120,7 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
                     if chunk:
                         raise
                 return
-            checked_encoder([column])([value])
-            missing = None if value is None else encode_value(value, column)
+            missing = None if value is None else checked_value(value, column)
             changed = with_column(after, msgspec.structs.replace(column, missing=missing))
             draft.put(changed)
             if value is None and column.not_null:

@@ -17,6 +17,7 @@ from frontend.sql.parser import ast
 from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.system_catalog.partitions import STRATEGIES, values_text
 from frontend.types.collators import collator_of
+from frontend.types.representations import checked_value
 from storage.catalog.objects import MAXVALUE, MINVALUE, Column, KeyPart, Partition, PartitionKey, Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import encode_value
@@ -156,7 +157,7 @@ def _value(environment: DdlEnvironment, parent: Table, part: KeyPart, node: ast.
     name = shown(environment.draft.catalog, part.expression) or parent.columns[part.number - 1].name
     column = Column(number=1, name=name, type=part.type, typmod=part.typmod)
     try:
-        return encode_value(expressions.value_for(environment, node, parent, column), column)
+        return checked_value(expressions.value_for(environment, node, parent, column), column)
     except SqlError as error:
         if error.routine == "cookDefault":
             type_name = Types(environment.draft.catalog).name(part.type)

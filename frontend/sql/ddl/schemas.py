@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import steps_as
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.parser import ast
@@ -45,9 +46,8 @@ def create_schema(
     draft = environment.draft
     acl, database = initial_acl(draft.catalog, "n", owner), draft.catalog.database_oid
     draft.put(Schema(oid=draft.new_oid(), name=name, owner=owner, acl=acl, database=database))
-    with environment.context.acting_as(owner, name):
-        for element in sorted(node.elements, key=_execution_rank):
-            yield from run(environment, _inside(element, name))
+    for element in sorted(node.elements, key=_execution_rank):
+        yield from steps_as(environment.context, owner, run(environment, _inside(element, name)), name)
     return "CREATE SCHEMA"
 
 

@@ -7,6 +7,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import check_value_size, value_bytes
 from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.types import POLYMORPHIC, stored_fields
 from frontend.sql.routines import aggregates, plpgsql, sql_functions
@@ -67,7 +68,9 @@ def _with_checked_arguments(body: Body, columns: Sequence[Column | None]) -> Bod
     check = checked_encoder([column for column in columns if column is not None])
 
     def run(session: Any, context: Context, arguments: Sequence[Any]) -> Any:
-        check(list(compress(arguments, columns)))
+        values = tuple(compress(arguments, columns))
+        check_value_size(value_bytes(values))
+        check(values)
         return body(session, context, arguments)
 
     return run if any(columns) else body

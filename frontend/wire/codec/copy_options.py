@@ -16,6 +16,9 @@ from frontend.wire.codec.limits import MIB
 CopyFormat = Literal["text", "csv", "binary"]
 Header = Literal["none", "names", "match"]
 
+NULL_LENGTH_MAX = 100
+"""COPY TO repeats the text for NULL without measuring it."""
+
 BINARY_SIGNATURE = b"PGCOPY\n\xff\r\n\0"
 LINE_BYTES_MAX = 64 * MIB
 """Maximum size of a line or binary row that is buffered in memory."""
@@ -77,6 +80,8 @@ class CopyOptions:
             raise _unsupported("COPY delimiter must be a single one-byte character")
         if delimiter in "\r\n":
             raise SqlError("22023", "COPY delimiter cannot be newline or carriage return")
+        if len(null) > NULL_LENGTH_MAX:
+            raise SqlError("54000", f"COPY null representation cannot be longer than {NULL_LENGTH_MAX} characters")
         if "\r" in null or "\n" in null:
             raise SqlError("22023", "COPY null representation cannot use newline or carriage return")
         if self.default is not None and ("\r" in self.default or "\n" in self.default):

@@ -24,6 +24,8 @@ from functools import lru_cache
 from struct import Struct
 from typing import Any, Protocol
 
+from frontend.evaluation.large_values import check_value_size
+
 ALL = 1 << 62
 """The value of `bytes_max` that means no limit."""
 
@@ -96,7 +98,20 @@ _BINARY_KINDS = {
     701: "float8_binary",
 }
 
+_FIELD_BYTES_MAX = 16 << 20
+"""The most that one field counts toward the size of its row, so that a few large values are never refused."""
+
+
+def add_field(row_bytes: int, field_bytes: int) -> int:
+    """Return a row's size with one more field, after `check_value_size`: many fields can share one large value."""
+    row_bytes += min(field_bytes, _FIELD_BYTES_MAX)
+    if row_bytes > _FIELD_BYTES_MAX:
+        check_value_size(row_bytes)
+    return row_bytes
+
+
 _GLOBALS: dict[str, object] = {
+    "ADD_FIELD": add_field,
     "ALL": ALL,
     "LENGTHS": _LENGTHS,
     "INT32": _INT32,
@@ -208,15 +223,18 @@ def _source(kinds: tuple[str, ...]) -> str:
     functions = ", ".join(f"E{index}" for index, kind in enumerate(kinds) if kind == "function")
     values = "".join(f"v{index}, " for index in range(len(kinds)))
     fields = [f"f{index}" for index in range(len(kinds))]
+    is_wide = len(kinds) > 4
     lines = [
         f"def factory({functions}):",
-        "    def encode(rows, bytes_max=ALL, LENGTHS=LENGTHS, HEADS=HEADS, NULL=NULL):",
+        "    def encode(rows, bytes_max=ALL, LENGTHS=LENGTHS, HEADS=HEADS, NULL=NULL, long_bytes=0):",
         "        parts = []",
         "        append = parts.append",
         f"        for {values.rstrip()} in rows:" if kinds else "        for _ in rows:",
     ]
     for index, kind in enumerate(kinds):
         statement = _TEMPLATES[kind].format(f=f"f{index}", v=f"v{index}", i=index)
+        if is_wide:
+            statement = statement.replace("INT32(n)", "(long_bytes := ADD_FIELD(long_bytes, n)) and INT32(n)")
         lines += [
             f"            if v{index} is None:",
             f"                f{index} = NULL",
@@ -235,6 +253,7 @@ def _source(kinds: tuple[str, ...]) -> str:
         "            append(b'D' + INT32(n + 6) + COUNT)",
         "            append(body)",
         "            bytes_max -= n",
+        "            long_bytes = 0",
         "            if bytes_max < 0:",
         "                break",
         "        return b''.join(parts)",

@@ -125,6 +125,33 @@ def test_a_value_is_measured_before_it_is_expanded(node: WatchedNode, statement:
     assert node.run(statement, 60_000) == "54000"
 
 
+@pytest.mark.parametrize(
+    "use",
+    [
+        "PERFORM definer(array_fill(s, '{{100}}'))",
+        "CREATE TABLE wide AS SELECT {columns}",
+        "CREATE TABLE p (a text[]) PARTITION BY LIST (a); CREATE TABLE p1 PARTITION OF p FOR VALUES IN ({array})",
+        "ALTER TABLE lists ADD b text[] DEFAULT {array}",
+    ],
+)
+def test_a_shared_value_is_measured_before_it_is_encoded(node: WatchedNode, use: str) -> None:
+    node.session.execute("CREATE OR REPLACE FUNCTION definer(text[]) RETURNS int SECURITY DEFINER RETURN 1")
+    use = use.format(columns=", ".join([f"s AS c{number}" for number in range(100)]), array=TEN_GIGABYTES)
+    assert node.run(f"DO $$DECLARE s text := repeat('x', 20000000); BEGIN {use}; END$$", 60_000) == "54000"
+
+
+def test_a_wide_result_row_is_measured(node: WatchedNode) -> None:
+    node.session.execute("CREATE FUNCTION big() RETURNS text RETURN repeat('x', 20000000)")
+    query = f"SELECT {', '.join(['s'] * 150)} FROM big() s"
+    assert node.run(query, 60_000) == "54000"
+    for options in ("", "CSV", "BINARY"):
+        with (
+            pytest.raises(psycopg.errors.ProgramLimitExceeded),
+            node.session.cursor().copy(f"COPY ({query}) TO STDOUT {options}") as copy,
+        ):
+            list(copy)
+
+
 @soak
 def test_the_search_for_an_escaped_quote_is_bounded(node: WatchedNode) -> None:
     with node.server.connect(client_encoding="SJIS") as session, ThreadPoolExecutor() as threads:

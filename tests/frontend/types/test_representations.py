@@ -36,7 +36,7 @@ FORGED = [
 @pytest.fixture(scope="module")
 def connection() -> Iterator[Connection]:
     server = Server()
-    server.module = "tests.frontend.types.forging_node"
+    server.module = "tests.frontend.faulty_node"
     with server, server.connect() as connection:
         connection.execute("""
             create function forge(anyelement, anycompatible) returns anycompatible language sql stable as 'select $2';

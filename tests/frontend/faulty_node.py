@@ -1,0 +1,59 @@
+"""Run a node on which functions with these names inject faults, whatever their bodies.
+
+- `forge` returns its first argument, whatever its result type.
+- `interrupt(true)` cancels the statement at the next place where the watchdog could, and where that has not been tried.
+  `interrupt(false)` ends that, and returns whether there was no such place.
+"""
+
+from __future__ import annotations
+
+import runpy
+import sys
+from dis import opmap
+from itertools import islice
+from traceback import walk_stack
+from types import FrameType
+from typing import Any
+from unittest.mock import patch
+
+from frontend.errors import SqlError
+from frontend.offload.tasks import Interrupted
+from frontend.offload.watchdog import task_to_preempt
+from frontend.sql.routines.bodies import compile_routine
+
+_STATELESS = (
+    "frontend.sql.binder", "frontend.sql.parser", "frontend.sql.plan", "frontend.sql.compiler.codegen",
+    "frontend.sql.compiler.expressions", "frontend.builtin", "frontend.types", "storage",
+)  # fmt: skip
+"""Modules that change nothing in a session. They have most of the places, and are left out to save time."""
+_tried: set[object] = set()
+
+
+def _interrupt(frame: FrameType, event: str, _: object) -> None:
+    # Python runs signal handlers at these events, and at the end of a loop's body.
+    if event not in ("call", "c_return") or frame.f_globals.get("__name__", "").startswith(_STATELESS):
+        return
+    if event == "c_return" or frame.f_code.co_code[frame.f_lasti] == opmap["RESUME"]:
+        place = tuple([(each.f_code.co_qualname, each.f_lasti) for each, _ in islice(walk_stack(frame), 2)])
+        if place not in _tried and task_to_preempt(frame) is not None:
+            _tried.add(place)
+            raise Interrupted(SqlError("57014", str(place)))  # This also removes the profile function.
+
+
+def _switch(session: Any, context: Any, arguments: Any) -> bool:
+    was_on = sys.getprofile() is not None
+    sys.setprofile(_interrupt if arguments[0] else None)
+    return was_on
+
+
+def _compile(context: Any, routine: Any, site: Any, scope: int) -> Any:
+    if routine.name == "forge":
+        return lambda session, context, arguments: arguments[0]
+    if routine.name == "interrupt":
+        return _switch
+    return compile_routine(context, routine, site, scope)
+
+
+if __name__ == "__main__":
+    with patch("frontend.sql.routines.bodies.compile_routine", _compile):
+        runpy.run_module("deploy.cli", run_name="__main__")

@@ -1,0 +1,59 @@
+"""A statement that is canceled at any place leaves no role, setting, trigger or row behind.
+
+Method: `tests.frontend.faulty_node` cancels a statement at each place in turn, and a handler compares the session's
+state with that before. The statements run code as another role.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.server import Server
+from tests.soak import soak
+
+SETUP = """
+CREATE ROLE mal LOGIN; CREATE ROLE other; GRANT other TO mal; GRANT CREATE ON DATABASE postgres TO mal;
+CREATE FUNCTION interrupt(bool) RETURNS bool RETURN true;
+CREATE FUNCTION same(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
+CREATE TABLE parent (k int PRIMARY KEY); CREATE TABLE log (k int);
+CREATE TABLE child (k int REFERENCES parent ON UPDATE CASCADE ON DELETE SET NULL) PARTITION BY LIST (same(k));
+CREATE TABLE leaf PARTITION OF child DEFAULT; ALTER TABLE leaf ADD EXCLUDE (same(k) WITH =) DEFERRABLE;
+CREATE FUNCTION note() RETURNS trigger SECURITY DEFINER SET search_path = public LANGUAGE plpgsql
+  AS 'BEGIN INSERT INTO log VALUES (1); RETURN NEW; END';
+CREATE TRIGGER note BEFORE UPDATE ON child FOR EACH ROW EXECUTE FUNCTION note();
+INSERT INTO parent VALUES (1); INSERT INTO child VALUES (1); GRANT ALL ON parent, child, log TO mal;
+CREATE MATERIALIZED VIEW kept AS SELECT same(1); ALTER TABLE kept OWNER TO other;
+CREATE TABLE owned AS SELECT 1 AS k; CREATE INDEX ON owned (same(k)); ALTER TABLE owned OWNER TO other
+"""
+STATE = """row(current_user, current_schemas(true), current_setting('search_path'), pg_trigger_depth(),
+    array(TABLE parent), array(TABLE child), array(TABLE log))::text"""
+ATTACK = """
+CREATE FUNCTION pg_temp.attack() RETURNS int LANGUAGE plpgsql AS $$DECLARE before text := {state}; BEGIN
+  FOR round IN 0..100000 LOOP
+    BEGIN
+      PERFORM interrupt(round > 0); {statement}; RAISE '%', interrupt(false);
+    EXCEPTION
+      WHEN query_canceled THEN ASSERT {state} = before, {state} || ' at ' || sqlerrm;
+      WHEN raise_exception THEN IF sqlerrm = 't' THEN RETURN round; END IF;
+    END;
+  END LOOP;
+END$$"""
+SLOW = (
+    "DELETE FROM parent",
+    "REFRESH MATERIALIZED VIEW kept",
+    "ALTER TABLE owned ALTER k TYPE int USING same(k)",
+    "CREATE SCHEMA s AUTHORIZATION other CREATE VIEW v AS SELECT 1",
+)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("statement", ["UPDATE parent SET k = 2", *[pytest.param(each, marks=soak) for each in SLOW]])
+def test_cancel_at_every_place(statement: str) -> None:
+    server = Server()
+    server.module = "tests.frontend.faulty_node"
+    with server, server.connect() as admin:
+        admin.execute(SETUP)
+        with server.connect(user="mal") as attacker:
+            attacker.execute(ATTACK.format(state=STATE, statement=statement))
+            assert attacker.execute("SELECT pg_temp.attack() > 10 FROM pg_sleep(0.01)").fetchall() == [(True,)]
