@@ -65,7 +65,8 @@ async def serve_api(
     """
     lifecycle, connections = Lifecycle(store, supervisor), HttpConnections(tls, CONNECTIONS_MAX)
     handler = _Handler(settings, Operations(settings, store, lifecycle))
-    application = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[connections.track_request])
+    application = web.Application(client_max_size=BODY_BYTES_MAX)
+    connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
     application.router.add_routes(console.routes)
     application.on_shutdown.append(console.close)

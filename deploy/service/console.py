@@ -91,7 +91,8 @@ class ServiceConsole:
                 for pump in pumps:
                     pump.cancel()
                 await asyncio.wait(pumps)
-        await client.close(drain=False)
+        with contextlib.suppress(TimeoutError):  # no limit counts the connection until this handler returns
+            await asyncio.wait_for(client.close(drain=False), CLOSE_SECONDS_MAX)
         return client
 
     async def _to_client(

@@ -31,7 +31,7 @@ from prometheus_client.registry import Collector
 
 from frontend.http.auth import Login
 from frontend.http.browsers import BROWSERS, BrowserPolicy
-from frontend.http.connections import CONNECTIONS, HttpConnection, HttpConnections
+from frontend.http.connections import HttpConnection, HttpConnections
 from frontend.http.errors import HttpError
 from frontend.http.lazy_listener import BACKLOG
 from frontend.http.web_console import front_page, is_browser
@@ -165,13 +165,13 @@ class HttpServer:
         self._connections = connections = HttpConnections(tls, count_max)
         application = web.Application(
             client_max_size=1 << 20,
-            middlewares=[connections.track_request, _refuse_malformed, self._browsers.refuse_foreign],
+            middlewares=[_refuse_malformed, self._browsers.refuse_foreign],
         )
         if not self._keeps_alive:
             application.middlewares.insert(0, _close_afterward)
         application[BROWSERS] = self._browsers
         application.on_response_prepare.append(self._browsers.add_cors_header)
-        application[CONNECTIONS] = connections
+        connections.install(application)
         application.router.add_get("/", self._root)
         application.router.add_get("/health", self._health)
         application.router.add_get("/ready", self._ready)

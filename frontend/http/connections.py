@@ -2,9 +2,11 @@
 
 Every accepted connection counts as a pending connection (`journal.pending_connections`), and each request resets its
 idle timeout. Most connections stay pending until they close. A connection that has authenticated for the change stream
-is exempted by `mark_authenticated` and can stay idle indefinitely. So is one that has a SQL session, for as long as the
-session lasts. This is needed because aiohttp limits neither the number of connections nor the time until the first
-request.
+or a SQL session is exempted by `mark_authenticated` until its handler returns. This is needed because aiohttp limits
+neither the number of connections nor the time until the first request.
+
+Input reaches aiohttp in slices (`frontend.http.pacing`), and the socket is not read while any of it waits. Input also
+waits behind a request whose handler has not started, so pipelined requests stay in the kernel's buffer.
 """
 
 from __future__ import annotations
@@ -16,9 +18,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import cast
 
-from aiohttp import web
+from aiohttp import EMPTY_PAYLOAD, StreamReader, web
 
 from frontend.errors import SqlError
+from frontend.http.pacing import InputPacer
 from frontend.http.tls import TlsTransport
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.keepalive import enable_keepalive
@@ -33,6 +36,9 @@ SILENT_SECONDS_MAX = 120.0
 """Idle timeout. Prometheus keeps its connection open between scrapes, which are a minute apart by default."""
 INCOMPLETE_BYTES_MAX = 64 << 20
 """Limit on the long WebSocket messages that aiohttp buffers for all clients that have not logged in yet."""
+SLICE_BYTES = 4 << 10
+HEAD_BYTES_MAX = 32 << 10
+"""Limit on a request's URL and headers together, give or take a slice. aiohttp allows 128 headers of 8 KiB each."""
 OUTPUT_COPIES = 2
 """How often output is in memory until it is sent: as the handler wrote it, and as framed or encrypted."""
 
@@ -52,9 +58,16 @@ class HttpConnections:
         self.pending = PendingConnections(count_max, ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
         self.incomplete = IncompleteMessages(INCOMPLETE_BYTES_MAX)
         self.handshakes = Handshakes()
+        self.pacer = InputPacer()
         self.present: dict[asyncio.Protocol, HttpConnection] = {}
 
-    def admit(self, handler: asyncio.Protocol) -> HttpConnection:
+    def install(self, application: web.Application) -> None:
+        """Track the requests of `application`, whose connections must come from `admit`."""
+        application[CONNECTIONS] = self
+        application.middlewares.insert(0, self._track_request)
+        application.on_response_prepare.append(self._track_response)
+
+    def admit(self, handler: web.RequestHandler) -> HttpConnection:
         """Return the protocol for a new connection, wrapping the aiohttp `handler`."""
         return HttpConnection(handler, self)
 
@@ -73,27 +86,32 @@ class HttpConnections:
             connection.mark_authenticated(on_lost)
             connection.handler_bytes = handler_bytes
 
-    def mark_unauthenticated(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Undo `mark_authenticated`, because the request's session has ended and only `response` remains to be sent.
-
-        If few slots are left, the response closes the connection. The client would otherwise keep it, and could lose
-        its next request to an eviction.
-        """
-        connection = self.present.get(request.protocol)
-        if connection is not None:
-            connection.mark_unauthenticated()
-        if len(self.pending) > self.pending.count_max // 2:
-            response.force_close()
+    def release_input(self, request: web.Request, size_bytes: int) -> None:
+        """Stop counting input as held before its request ends, because the handler has passed it on."""
+        if (connection := self.present.get(request.protocol)) is not None:
+            connection.fed_bytes = max(0, connection.fed_bytes - size_bytes)
 
     @web.middleware
-    async def track_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Reset the connection's idle timeout on each request (aiohttp middleware)."""
-        if request.transport is None:  # the client gave up while this node was paused or busy
+    async def _track_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        connection, transport = self.present.get(request.protocol), request.transport
+        if connection is None or transport is None:  # the client gave up while this node was paused or busy
             return web.Response(status=408)
-        connection = self.present.get(request.protocol)
-        if connection is not None:
-            connection.advance()
-        return await handler(request)
+        connection.begin_request(request)
+        try:
+            response = await handler(request)
+            if connection.is_authenticated and len(self.pending) >= self.pending.count_max // 2:
+                response.force_close()  # the client could lose its next request to an eviction
+        except ConnectionError:
+            if not transport.is_closing():
+                raise
+            return web.Response(status=408)  # aiohttp would log a traceback
+        finally:
+            connection.end_request()
+        return response
+
+    async def _track_response(self, request: web.Request, response: web.StreamResponse) -> None:
+        if (connection := self.present.get(request.protocol)) is not None:
+            connection.begin_response(response)
 
 
 CONNECTIONS = web.AppKey("connections", HttpConnections)
@@ -102,13 +120,18 @@ CONNECTIONS = web.AppKey("connections", HttpConnections)
 class HttpConnection(asyncio.Protocol):
     """One HTTP connection. It counts against the connection limits, terminates TLS and passes requests to aiohttp."""
 
-    def __init__(self, handler: asyncio.Protocol, connections: HttpConnections) -> None:
+    def __init__(self, handler: web.RequestHandler, connections: HttpConnections) -> None:
         self._connections = connections
         self._handler = handler
         self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
         self._is_served = self._has_keepalive = False
-        self._received_bytes = 0  # since the start of the last request, while unauthenticated
+        self._address: str | None = None  # None unless the connection is open
+        self._input = bytearray()  # decrypted, and not yet fed to aiohttp
+        self._is_paused = self._awaits_handler = self._is_websocket = False
+        self._body: StreamReader = EMPTY_PAYLOAD
+        self._head_bytes = 0
+        self.fed_bytes = 0  # since the end of the last request, unless released
         self._on_lost: Callable[[], object] | None = None
         self._stalled_bytes = 0  # as of the pause, because a buffer is freed only when all of it is sent
         self.handler_bytes: Callable[[], int] = int
@@ -116,16 +139,42 @@ class HttpConnection(asyncio.Protocol):
     @property
     def held_bytes(self) -> int:
         """Estimate the memory that closing the connection would free."""
-        return OUTPUT_COPIES * self._stalled_bytes + self.handler_bytes()
+        return len(self._input) + self.fed_bytes + OUTPUT_COPIES * self._stalled_bytes + self.handler_bytes()
 
-    def advance(self) -> None:
-        """Reset the idle timeout because a request has arrived."""
-        if self._transport is not None:
-            self._connections.pending.advance(self._transport)
-        self._forget_received()
+    @property
+    def is_authenticated(self) -> bool:
+        """Check whether the connection is exempt from the limits on unauthenticated connections."""
+        return self._on_lost is not None
+
+    def begin_request(self, request: web.Request) -> None:
+        """Reset the idle timeout, and accept the request's body."""
+        assert self._transport is not None
+        self._connections.pending.advance(self._transport)
+        self._body, self._head_bytes = request.content, 0
+        self._awaits_handler = self._has_queued_request()
+        self._regulate()
+
+    def begin_response(self, response: web.StreamResponse) -> None:
+        """Accept the input that follows a request for an upgrade, which `response` grants or refuses."""
+        self._is_websocket = isinstance(response, web.WebSocketResponse)
+        self._awaits_handler = not self._is_websocket and self._has_queued_request()
+        self._regulate()
+
+    def end_request(self) -> None:
+        """Apply the limits again, also to a closing connection, which stays open until the client reads its output."""
+        assert self._transport is not None
+        if self.is_authenticated and self._address is not None:
+            self._connections.pending.enter(self._transport, self._address)
+        self._on_lost, self.handler_bytes, self.fed_bytes = None, int, 0
+        self._connections.incomplete.leave(self)
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        """Stop or continue feeding aiohttp, at its request."""
+        self._is_paused = is_paused
+        self._regulate()
 
     def terminate(self, error: SqlError) -> None:
-        """Abort the connection, because unauthenticated clients together have sent too much or memory is short."""
+        """Abort the connection, because it has sent too much (alone or with others) or memory is short."""
         assert self._transport is not None
         logger.info("closed an HTTP connection: %s", error.detail)
         self._transport.abort()
@@ -134,18 +183,11 @@ class HttpConnection(asyncio.Protocol):
         """Exempt this connection from the limits on unauthenticated connections, and call `on_lost` when it closes."""
         assert self._transport is not None
         self._connections.pending.leave(self._transport)
-        self._forget_received()
+        self._connections.incomplete.leave(self)
         self._on_lost = on_lost
         if not self._has_keepalive:
             self._has_keepalive = True
             enable_keepalive(self._transport)
-
-    def mark_unauthenticated(self) -> None:
-        """Apply the limits on unauthenticated connections again."""
-        assert self._transport is not None
-        if self._on_lost is not None:
-            self._on_lost = None
-            self._connections.pending.enter(self._transport, self._transport.get_extra_info("peername")[0])
 
     # ── Transport callbacks ──────────────────────────────────────────────────────────────────────────────────────────
 
@@ -155,13 +197,16 @@ class HttpConnection(asyncio.Protocol):
         if (peer := transport.get_extra_info("peername")) is None:  # The client has already reset the connection.
             self._transport.abort()
         else:
-            self._connections.pending.enter(self._transport, peer[0])
+            self._address = peer[0]
+            self._connections.pending.enter(self._transport, self._address)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the connection after either side has closed it."""
         if self._transport is not None:
             self._connections.pending.leave(self._transport)
-        self._forget_received()
+        self._address = None
+        self._input.clear()
+        self._connections.incomplete.leave(self)
         self._connections.present.pop(self._handler, None)
         if self._on_lost is not None:
             self._on_lost()
@@ -171,24 +216,21 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass received bytes to aiohttp or to the TLS channel. Handshake work is queued."""
         assert self._transport is not None
-        if self._on_lost is None:
-            self._received_bytes += len(data)
-            if self._received_bytes > LONG_BYTES:
-                self._connections.incomplete.grow(self, self._received_bytes)
         tls = self._connections.tls
         if self._channel is None and not self._is_served and tls is not None and data[0] == FIRST_BYTE:
             self._channel = TlsChannel(tls.context)
         if self._channel is None:
-            self._serve(self._transport, data)
+            self._serve(data)
         elif self._channel.established:
             self._decrypt(data)
         else:
             self._transport.pause_reading()
             self._connections.handshakes.add(partial(self._shake_hands, data))
 
-    def eof_received(self) -> bool | None:
+    def eof_received(self) -> None:
         """Forward the client's end of input to aiohttp."""
-        return self._handler.eof_received() if self._is_served else None
+        if self._is_served:
+            self._handler.eof_received()
 
     def pause_writing(self) -> None:
         """Notify aiohttp that the write buffer is full."""
@@ -205,16 +247,61 @@ class HttpConnection(asyncio.Protocol):
 
     # ── Internals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _forget_received(self) -> None:
-        self._received_bytes = 0
-        self._connections.incomplete.leave(self)
-
-    def _serve(self, transport: asyncio.Transport, data: bytes) -> None:
+    def _serve(self, data: bytes) -> None:
+        assert self._transport is not None
         if not self._is_served:
             self._is_served = True
             self._connections.present[self._handler] = self
-            self._handler.connection_made(transport)
-        self._handler.data_received(data)
+            below = self._transport if self._channel is None else TlsTransport(self._transport, self._channel)
+            self._handler.connection_made(cast(asyncio.Transport, _PacedTransport(below, self)))
+        self._input += data
+        if not self.is_authenticated and self.fed_bytes > LONG_BYTES:
+            self._connections.incomplete.grow(self, self.fed_bytes + len(self._input))
+        self._connections.pacer.add(self._feed)
+        self._connections.pacer.run()
+        self._regulate()
+
+    def _has_queued_request(self) -> bool:
+        # aiohttp has no setting for this. It would queue 32 requests, and 256 KiB behind a request for an upgrade.
+        return bool(self._handler._messages or self._handler._message_tail)
+
+    def _can_feed(self) -> bool:
+        assert self._transport is not None
+        return bool(self._input) and not (self._is_paused or self._awaits_handler or self._transport.is_closing())
+
+    def _feed(self) -> bool:
+        """Pass one slice to aiohttp if it can take one. Return whether to call again."""
+        if not self._can_feed():
+            return False
+        data = bytes(self._input[:SLICE_BYTES])
+        del self._input[:SLICE_BYTES]
+        self.fed_bytes += len(data)
+        if not self._is_websocket and self._body.is_eof():
+            if self._head_bytes > HEAD_BYTES_MAX:
+                self.terminate(SqlError("54000", "request too long", detail=f"Headers exceed {HEAD_BYTES_MAX} bytes."))
+                return False
+            self._head_bytes += len(data)
+        try:
+            self._handler.data_received(data)
+        except Exception:  # The event loop would blame the connection that happened to run the pacer.
+            logger.exception("could not process HTTP input")
+            self._handler.force_close()
+        self._awaits_handler = self._has_queued_request()
+        if not self._input:
+            self._regulate()
+        return bool(self._input)
+
+    def _regulate(self) -> None:
+        """Schedule the waiting input, and read from the socket only if there is none."""
+        assert self._transport is not None
+        if self._can_feed():
+            self._connections.pacer.add(self._feed)
+        if self._input or self._is_paused:
+            self._transport.pause_reading()
+        elif self._channel is not None and self._channel.closed_by_peer:
+            self._transport.close()
+        else:
+            self._transport.resume_reading()
 
     def _shake_hands(self, data: bytes) -> None:
         assert self._transport is not None
@@ -235,6 +322,19 @@ class HttpConnection(asyncio.Protocol):
             return
         transport.write(channel.outgoing())
         if plain:
-            self._serve(TlsTransport(transport, channel), plain)
-        if channel.closed_by_peer:
+            self._serve(plain)
+        elif channel.closed_by_peer:
             transport.close()
+
+
+class _PacedTransport:
+    """The transport as aiohttp sees it, so that its pauses and those of the connection do not cancel each other."""
+
+    def __init__(self, below: asyncio.Transport, connection: HttpConnection) -> None:
+        self._below = below
+        self.write, self.is_closing = below.write, below.is_closing  # hot path
+        self.pause_reading = partial(connection.set_paused, is_paused=True)
+        self.resume_reading = partial(connection.set_paused, is_paused=False)
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._below, name)

@@ -37,6 +37,7 @@ CLOSE_SECONDS_MAX = 2.0
 """Time that a WebSocket client has to read the last messages of its session."""
 RETRY_PAUSE_SECONDS_MAX = 0.02
 
+_FRAME_HEADER_BYTES_MAX = 14
 _CLEARTEXT_PASSWORD = messages.AUTHENTICATION_CLEARTEXT_PASSWORD[5:]
 _AUTHENTICATION_OK = messages.AUTHENTICATION_OK[5:]
 
@@ -71,9 +72,7 @@ class SqlEndpoint:
             answer, status = error.fields, 400  # the driver reads the fields of an error only with this status
         except SqlError as error:
             answer, status = ServerError(messages.error_response(error)[5:]).fields, 400
-        response = web.Response(body=msgspec.json.encode(answer), status=status, content_type="application/json")
-        request.app[CONNECTIONS].mark_unauthenticated(request, response)
-        return response
+        return web.Response(body=msgspec.json.encode(answer), status=status, content_type="application/json")
 
     async def _websocket(self, request: web.Request) -> web.StreamResponse:
         # aiohttp refuses a message of exactly `max_msg_size` bytes.
@@ -92,7 +91,9 @@ class SqlEndpoint:
         connections = request.app[CONNECTIONS]
         tunnel: Tunnel = Tunnel(listener, request, lambda: connections.mark_authenticated(request, tunnel.abort))
         self._websocket_tunnels.add(tunnel)
-        pumps = [asyncio.create_task(pump(socket, tunnel)) for pump in (_to_server, _to_client)]
+        pumps = [
+            asyncio.create_task(pump) for pump in (_to_server(request, socket, tunnel), _to_client(socket, tunnel))
+        ]
         try:
             await tunnel.closed.wait()
             _, stalled = await asyncio.wait(pumps, timeout=CLOSE_SECONDS_MAX)
@@ -106,11 +107,13 @@ class SqlEndpoint:
         return socket
 
 
-async def _to_server(socket: web.WebSocketResponse, tunnel: Tunnel) -> None:
+async def _to_server(request: web.Request, socket: web.WebSocketResponse, tunnel: Tunnel) -> None:
     try:
         async for frame in socket:
             if frame.type is WSMsgType.BINARY:
                 await tunnel.send(frame.data)
+                request.app[CONNECTIONS].release_input(request, len(frame.data) + _FRAME_HEADER_BYTES_MAX)
+                del frame  # an idle session would keep its last message
             elif frame.type is WSMsgType.TEXT:
                 error = messages.protocol_violation("the PostgreSQL protocol needs binary WebSocket messages")
                 tunnel.write(messages.error_response(error, severity="FATAL"))
@@ -190,12 +193,14 @@ class _Request:
 
         A session repeats such a statement itself only as long as it has sent no results.
         """
-        tunnel, replies = self._tunnel, self._replies
+        request, tunnel, replies = self._request, self._tunnel, self._replies
         deadline = perf_counter() + RETRY_SECONDS_MAX
         while True:
             await tunnel.send(script.statements)
             results = await replies.results(script.result_count, as_arrays=script.rows_as_arrays)
             self._is_committing = True
+            # The memory guard must not pick a connection during its commit, whose outcome would be unknown.
+            request.app[CONNECTIONS].release_input(request, request.content.total_bytes)
             await tunnel.send(script.commit)
             try:
                 await replies.until(b"Z")
