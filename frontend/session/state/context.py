@@ -381,8 +381,7 @@ class SessionContext:
             self.block.draft is not None and id(catalog),
         )
         if key != self._path_key:
-            self._path_key = key
-            self._path = self._resolve_path(catalog, principal)
+            self._path, self._path_key = self._resolve_path(catalog, principal), key
         return self._path
 
     def _resolve_path(self, catalog: Catalog, principal: Principal) -> tuple[str, ...]:

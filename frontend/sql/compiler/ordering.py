@@ -24,6 +24,7 @@ from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids
 from frontend.types.collators import Collator, equality_key, order_key
 from frontend.types.floats import descending_float_key
+from frontend.types.registry import is_short
 from storage.optimizations import ENABLED
 
 NEGATABLE = frozenset(
@@ -83,6 +84,7 @@ def _sorted(
     wanted = needed & produced_columns(node.input)
     layout: dict[int, tuple[int, bool]] = {}
     order = sorting.SortOrder(_FIRST)
+    order.has_short_keys = all(is_short(key.expression.type) for key in node.keys)
     bare = False
     function.line(f"{rows} = []")
     stop = stops = ""
@@ -114,7 +116,7 @@ def _sorted(
         with function.block(f"if {worst} is None or {name} {comparison} {worst}:"):
             function.line(f"{rows}.append(({name}, {code}))")
             with function.block(f"if len({rows}) >= {worst}_full:"):
-                function.line(f"{rows}.sort(key={module.bind(_FIRST, 'first')}, reverse={reverse})")
+                function.line(f"{module.bind(order, 'order')}.sort({rows})")
                 function.line(f"del {rows}[{bound}:]")
                 function.line(f"if {rows}: {worst} = {rows}[-1][0]")
 

@@ -186,23 +186,19 @@ def alter_role(environment: DdlEnvironment, node: ast.AlterRole) -> str:
     _refuse_reserved(node.role)
     fields = _fields(environment, node.options)
     role = names.resolve_role(environment, node.role)
-    _require_alterable(environment, role, fields, members=node.add_members is not None)
-    if node.add_members is not None:
-        members = [
-            names.require_role(environment, name).oid
-            for option in node.options
-            for name in (option.value if isinstance(option.value, list) else ())
-        ]
-        change = role_grants.add_members if node.add_members else role_grants.remove_members
-        change(environment, role.oid, members)
-        return "ALTER ROLE"
+    members = [name for option in node.options if isinstance(option.value, list) for name in option.value]
+    _require_alterable(environment, role, fields, members=bool(members))
     if role.oid == BOOTSTRAP_ROLE_OID and fields.get("superuser") is False:
         raise SqlError(
             "0A000",
             "permission denied to alter role",
             detail="The bootstrap user must have the SUPERUSER attribute.",
         )
-    environment.draft.put(msgspec.structs.replace(role, **fields))
+    if fields:
+        environment.draft.put(msgspec.structs.replace(role, **fields))
+    if members:
+        change = role_grants.remove_members if node.add_members is False else role_grants.add_members
+        change(environment, role.oid, [names.require_role(environment, name).oid for name in members])
     return "ALTER ROLE"
 
 

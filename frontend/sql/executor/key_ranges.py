@@ -221,9 +221,9 @@ def distinct_lookup_values(values: Sequence[Any] | None, type_oid: int, key: Cal
         return []
     limits = INTEGER_RANGES.get(type_oid)
     if limits is not None:
-        return [value for value in dict.fromkeys(values) if value is not None and limits[0] <= value <= limits[1]]
+        return [*{value: None for value in values if value is not None and limits[0] <= value <= limits[1]}]
     if key is None:
-        return [value for value in dict.fromkeys(values) if value is not None]
+        return [*{value: None for value in values if value is not None}]  # preemptible even if hashes collide
     return list({key(value): value for value in values if value is not None}.values())
 
 

@@ -12,9 +12,10 @@ All sorts are stable: rows with equal keys keep their input order.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import cmp_to_key
 from heapq import merge
 from itertools import chain, islice
-from operator import itemgetter
+from operator import itemgetter, length_hint
 from typing import TYPE_CHECKING, Any
 
 from frontend.sql.executor.spilling import rows_per_chunk
@@ -27,6 +28,11 @@ EMPTY: list[Any] = []
 SORT_RUN = 4096  # Rows sorted without yielding, which takes 1 to 3 ms.
 MERGE_CHUNK = 512
 
+_KEY_LENGTH_MAX = 2_000_000
+"""The characters, bytes and elements that the keys of one uninterrupted sort may have together."""
+_UNMEASURED_ROWS_MAX = 10
+_NESTED = tuple, list
+
 RUNS_MAX = 64
 """Number of runs at one merge level that are merged into one longer run."""
 
@@ -34,13 +40,41 @@ Yields = Generator[list[Any], None, Any]
 
 
 class SortOrder:
-    """The key function and direction of a sort. The compiler sets them once it knows the row layout."""
+    """The key function and direction of a sort. The compiler sets them once it knows the row layout.
 
-    __slots__ = ("key", "reverse")
+    Attributes:
+        has_short_keys: The keys' types limit their size, so they need not be measured.
+    """
+
+    __slots__ = ("has_short_keys", "key", "reverse")
 
     def __init__(self, key: Callable[[Any], Any] = itemgetter(0), reverse: bool = False) -> None:
         self.key = key
         self.reverse = reverse
+        self.has_short_keys = False
+
+    def sort(self, rows: list[Any]) -> None:
+        """Sort in place. Long keys are compared by Python code, because a single C call cannot be preempted."""
+        key = self.key
+        if self.has_short_keys or len(rows) <= _UNMEASURED_ROWS_MAX or _are_small([*map(key, rows)]):
+            rows.sort(key=key, reverse=self.reverse)
+        else:
+            rows.sort(key=lambda row: _PreemptibleKey(key(row)), reverse=self.reverse)
+
+
+_PreemptibleKey: Callable[[Any], Any] = cmp_to_key(lambda one, other: -(one < other))
+
+
+def _are_small(values: list[Any]) -> bool:
+    """Check whether sort keys are within `_KEY_LENGTH_MAX`. Each reference to a shared value counts."""
+    length = 0
+    while values:
+        if (length := length + sum(map(length_hint, values))) > _KEY_LENGTH_MAX:
+            return False
+        if not any(issubclass(kind, _NESTED) for kind in set(map(type, values))):
+            break
+        values = [item for value in values if isinstance(value, _NESTED) for item in value]
+    return True
 
 
 def sort_rows(rows: list[Any], order: SortOrder) -> Yields:
@@ -53,12 +87,12 @@ def _sort_in_memory(rows: list[Any], order: SortOrder) -> Yields:
     """Sort in runs with a yield after each, then merge the runs with a yield every few hundred rows."""
     key, reverse = order.key, order.reverse
     if len(rows) <= SORT_RUN:
-        rows.sort(key=key, reverse=reverse)
+        order.sort(rows)
         return rows
     runs = []
     for start in range(0, len(rows), SORT_RUN):
         run = rows[start : start + SORT_RUN]
-        run.sort(key=key, reverse=reverse)
+        order.sort(run)
         runs.append(run)
         yield EMPTY
     merged: list[Any] = []

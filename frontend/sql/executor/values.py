@@ -55,7 +55,8 @@ def membership(key: Key, items: Iterable[Any] | None) -> tuple[frozenset[Any], b
         return None
     listed = list(items)
     present = [item for item in listed if item is not None]
-    return frozenset(present if key is None else [key(item) for item in present]), len(present) < len(listed)
+    # A generator can be preempted. A client can choose numbers whose hashes collide, which takes quadratic time.
+    return frozenset(item if key is None else key(item) for item in present), len(present) < len(listed)
 
 
 class RowMembership(NamedTuple):
@@ -74,7 +75,7 @@ def row_membership(keys: Sequence[Key], rows: Iterable[tuple[Any, ...]]) -> RowM
     """Hash the rows of a subquery. `keys` has the hash key function of each column, or None."""
     hashed = {_hashed_row(keys, row) for row in rows}
     partial = {row for row in hashed if None in row}
-    return RowMembership(frozenset(hashed - partial), tuple(partial))
+    return RowMembership(frozenset(row for row in hashed if None not in row), tuple(partial))
 
 
 def row_is_member(keys: Sequence[Key], row: tuple[Any, ...], members: RowMembership) -> bool | None:

@@ -123,11 +123,11 @@ def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnS
     if column.fields or is_wide or not is_indexable(column.type):
         return ColumnStatistics(-1.0, nulls, width)
     hashing = hash_key(column.type)
-    counts = Counter(present if hashing is None else [hashing(value) for value in present])
+    counts = Counter(value if hashing is None else hashing(value) for value in present)  # a generator is preemptible
     distinct = _distinct(counts, len(present), rows * (1.0 - nulls))
     if width > VALUE_BYTES_MAX:
         return ColumnStatistics(_scaled(distinct, rows), nulls, width)
-    by_key = dict(zip(counts, counts, strict=True)) if hashing is None else {hashing(value): value for value in present}
+    by_key = {value: value for value in counts} if hashing is None else {hashing(value): value for value in present}
     common = _common(counts, len(present), distinct, rows)
     order = sort_key(column.type)
     rest = sorted([by_key[key] for key in counts if key not in common for _ in range(counts[key])], key=order)

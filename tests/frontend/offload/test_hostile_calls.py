@@ -62,6 +62,22 @@ def test_a_long_call_times_out_in_other_work(node: WatchedNode, statement: str) 
     assert node.run(statement, 150) == "57014"
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "FROM generate_series(1, 1000) g WHERE g::numeric = ANY(colliding)",
+        "FROM generate_series(1, 1000) g WHERE g::numeric NOT IN (SELECT unnest(colliding))",
+        "FROM generate_series(1, 1000) g ORDER BY {keys}",
+        "rank() OVER (ORDER BY {keys}) FROM generate_series(1, 1000) g",
+    ],
+)
+def test_hashing_and_sorting_can_be_preempted(node: WatchedNode, query: str) -> None:
+    variables = """x text := repeat('x', 5000000); y text := repeat('x', 5000000);
+        colliding numeric[] := ARRAY(SELECT g * 2305843009213693951::numeric FROM generate_series(1, 30000) g)"""
+    keys = "".join([f'CASE (g + {n}) % 2 WHEN 0 THEN x ELSE y END COLLATE "C", ' for n in range(20)]) + "random()"
+    assert node.run(f"DO $$DECLARE {variables}; BEGIN PERFORM {query.format(keys=keys)}; END$$", 2000) in ("57014", "")
+
+
 def test_deferred_checks_time_out(node: WatchedNode) -> None:
     """The exclusion's expression is cheap when the rows are inserted, and has no end when they are checked."""
     node.session.execute(
