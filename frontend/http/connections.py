@@ -111,7 +111,7 @@ class HttpConnections:
 
     async def _track_response(self, request: web.Request, response: web.StreamResponse) -> None:
         if (connection := self.present.get(request.protocol)) is not None:
-            connection.begin_response(response)
+            connection.begin_response(request, response)
 
 
 CONNECTIONS = web.AppKey("connections", HttpConnections)
@@ -154,8 +154,9 @@ class HttpConnection(asyncio.Protocol):
         self._awaits_handler = self._has_queued_request()
         self._regulate()
 
-    def begin_response(self, response: web.StreamResponse) -> None:
+    def begin_response(self, request: web.Request, response: web.StreamResponse) -> None:
         """Accept the input that follows a request for an upgrade, which `response` grants or refuses."""
+        self._body = request.content  # aiohttp refuses an unknown Expect header without `begin_request`.
         self._is_websocket = isinstance(response, web.WebSocketResponse)
         self._awaits_handler = not self._is_websocket and self._has_queued_request()
         self._regulate()

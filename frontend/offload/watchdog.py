@@ -9,8 +9,8 @@ stack:
 - If the callback is a task that is parsing, planning, or executing a statement, it is preempted: its stack is suspended
   until other sessions have run.
 - Otherwise it is offloaded to a forked worker, provided that it is a statement at a safepoint (`WorkerPool.offload`).
-- Background work, such as an index build or a change stream, is preempted while it evaluates an expression or
-  encodes rows.
+- Background work, such as an index build or a change stream, is preempted while it evaluates an expression,
+  encodes rows, or decodes an array of composite values.
 
 **Memory.** The growth of the process since the previous tick is charged to the work that is running. Work that has
 taken more than it has left for all others fails with 53200. It can therefore double once more within the limit.
@@ -42,6 +42,7 @@ from frontend.evaluation.safepoints import (
 from frontend.offload.interruptible import OFFLOADABLE_STEP, is_preemptible, is_switching_context
 from frontend.offload.tasks import TaskRunner, schedule_slice
 from storage import waiting
+from storage.encoding.rows import restore_records
 
 if TYPE_CHECKING:
     from frontend.offload.worker_pool import WorkerPool
@@ -59,6 +60,7 @@ GROWTH_BYTES_MIN = 128 << 20
 """The memory that work may take however little is free. It covers work_mem, and caches that the work fills."""
 
 _RUN = asyncio.Runner.run.__code__
+_RESTORE = restore_records.__code__
 _SLICE = TaskRunner.run_slice.__code__
 _NESTED = TaskRunner.run_here.__code__  # Its callers expect to be suspended, as when a routine runs DDL.
 
@@ -198,9 +200,13 @@ def _is_planning(frame: FrameType | None) -> bool:
 
 
 def _is_evaluating(frame: FrameType | None) -> bool:
-    """Check whether `frame` is a compiled expression or a `SUSPENDABLE` function, or preemptible code in one."""
+    """Check whether `frame` is preemptible code in an expression, a `SUSPENDABLE` function or `restore_records`."""
     while frame is not None and is_preemptible(frame):
-        if frame.f_code.co_filename.startswith(PLAN_FILE) or id(frame.f_code) in SUSPENDABLE:
+        if (
+            frame.f_code.co_filename.startswith(PLAN_FILE)
+            or id(frame.f_code) in SUSPENDABLE
+            or frame.f_code is _RESTORE
+        ):
             return True
         frame = frame.f_back
     return False

@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from frontend.errors import SqlError
 from frontend.stream.changes import Part, TableName
 from frontend.stream.decoder import BYTES_PER_PART, Decoder
 from journal.log.event_log import LocatedEvent, LocatedRecord, RecordBoundary
@@ -189,7 +190,7 @@ class JournalTailer:
         for future in futures:
             if not future.done():
                 future.set_result(None)
-        if error is not None and not isinstance(error, HistoryRemoved | waiting.ReadFailed):
+        if error is not None and not isinstance(error, HistoryRemoved | waiting.ReadFailed | SqlError):
             raise error
 
     def _decode_next(self) -> None:

@@ -91,9 +91,8 @@ def main() -> int:
         print("no statement has such a name; there are:", *(hostile.name for hostile in statements.ALL), sep="\n  ")
         return 2
     scale = statements.QUICK if given.quick else statements.FULL
-    limits = Limits(
-        3.0 if given.quick else 20.0, 3.0 if given.quick else 15.0, given.wait_ms, given.end_seconds, given.memory_mib
-    )
+    give_up_seconds = max(3.0 if given.quick else 15.0, given.end_seconds)
+    limits = Limits(3.0 if given.quick else 20.0, give_up_seconds, given.wait_ms, given.end_seconds, given.memory_mib)
     rows = []
     with node(given.nodes) as tested:
         _fill(tested, scale)

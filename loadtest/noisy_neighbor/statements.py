@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 TOO_DEEP = "54001"
+PARSER_FULL = "42601"
+"""The SQLSTATE with which PostgreSQL reports that its parser's stack is full."""
 SERIALIZATION_FAILURE = "40001"
 """The SQLSTATE if the previous run, whose client disconnected, committed during this run."""
 OUT_OF_MEMORY = "53200"
@@ -181,7 +183,7 @@ HUGE_TEXTS = (
         parameters=lambda: (f"{{{','.join(map(str, range(1, 100_001)))}}}".encode(),),
     ),
     Hostile("5,000 parentheses", lambda _: f"SELECT {'(' * 5000}1{')' * 5000}", ("1", TOO_DEEP)),
-    Hostile("5,000 calls nested", lambda _: f"SELECT {'abs(' * 5000}1{')' * 5000}", ("1", TOO_DEEP)),
+    Hostile("5,000 calls nested", lambda _: f"SELECT {'abs(' * 5000}1{')' * 5000}", ("1", TOO_DEEP, PARSER_FULL)),
     Hostile("5,000 times ||", lambda _: f"SELECT length({'||'.join([_LETTER] * 5000)})", ("5000", TOO_DEEP)),
     Hostile(
         "2,000 UNION ALL",

@@ -148,7 +148,7 @@ def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
     if type_oid == RECORD:
         return _record_restorer(fields)
     if type_oid == RECORDARRAY_OID:
-        return _records_restorer(_record_restorer(fields))
+        return partial(restore_records, _record_restorer(fields))
     element = _ARRAY_ELEMENT.get(type_oid, 0)
     restore = _value_restorer(element or type_oid)
     if restore is None:
@@ -193,17 +193,15 @@ def _record_restorer(fields: Sequence[Field]) -> Callable[[Any], Any]:
     return restore
 
 
-def _records_restorer(restore: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    def restore_records(value: Any) -> Any:
-        if value is None:
-            return None
-        shape, items = value
-        records = [restore(item) for item in items]
-        for length in reversed(shape[1:]):
-            records = [records[start : start + length] for start in range(0, len(records), length)]
-        return records
-
-    return restore_records
+def restore_records(restore: Restorer, value: Any) -> Any:
+    """Restore an array of composite values. Added attributes can make it a thousand times as large as it is stored."""
+    if value is None:
+        return None
+    shape, items = value
+    records = [restore(item) for item in items]
+    for length in reversed(shape[1:]):
+        records = [records[start : start + length] for start in range(0, len(records), length)]
+    return records
 
 
 def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | None:

@@ -208,6 +208,27 @@ def test_a_stream_of_large_rows_is_preempted(node: WatchedNode, start: str) -> N
     reading.result()
 
 
+@soak
+@pytest.mark.parametrize("reader", ["stream", "index job"])
+def test_a_row_that_grows_when_decoded_fails_only_its_reader(reader: str) -> None:
+    with closing(WatchedNode()) as node, ThreadPoolExecutor() as threads:
+        node.session.execute(
+            "CREATE TYPE c AS (a int); CREATE TABLE padded AS SELECT 1 AS id, array_fill(ROW(1)::c, '{150000}');"
+            "ALTER TYPE c " + ", ".join([f"ADD ATTRIBUTE a{number} int" for number in range(1500)])
+        )
+
+        def read() -> bytes:
+            with urlopen(f"http://127.0.0.1:{node.server.http_port}/v1/stream?tables=padded&snapshot=true") as response:
+                return bytes(response.read())
+
+        if reader == "stream":
+            node.watch(reading := threads.submit(read), 600)
+            assert b"53200" in reading.result()
+        else:
+            assert node.run("CREATE INDEX CONCURRENTLY ON padded (id)", 600_000) == "53200"
+        assert node.run("DROP TABLE padded", 60_000) == ""
+
+
 def test_a_routine_that_keeps_growing_is_ended(node: WatchedNode) -> None:
     growing = "LOOP BEGIN a := a || (piece || random()::text); EXCEPTION WHEN OTHERS THEN END; END LOOP"
     block = f"DO $$DECLARE a text[]; piece text := repeat('x', 20000000); BEGIN {growing}; END$$"
