@@ -3,13 +3,16 @@
 - `forge` returns its first argument, whatever its result type.
 - `interrupt(true)` cancels the statement at the next place where the watchdog could, and where that has not been tried.
   `interrupt(false)` ends that, and returns whether there was no such place.
+- `offload(pid)` does the same with a forked worker, for the statements of another session. `offload(0)` ends that.
 """
 
 from __future__ import annotations
 
 import runpy
 import sys
+from collections.abc import Callable
 from dis import opmap
+from functools import partial
 from itertools import islice
 from traceback import walk_stack
 from types import FrameType
@@ -17,6 +20,7 @@ from typing import Any
 from unittest.mock import patch
 
 from frontend.errors import SqlError
+from frontend.offload.interruptible import offloadable_session
 from frontend.offload.tasks import Interrupted
 from frontend.offload.watchdog import task_to_preempt
 from frontend.sql.routines.bodies import compile_routine
@@ -29,28 +33,42 @@ _STATELESS = (
 _tried: set[object] = set()
 
 
-def _interrupt(frame: FrameType, event: str, _: object) -> None:
+def _at_new_places(fault: Callable[[FrameType, object], None], frame: FrameType, event: str, _: object) -> None:
     # Python runs signal handlers at these events, and at the end of a loop's body.
     if event not in ("call", "c_return") or frame.f_globals.get("__name__", "").startswith(_STATELESS):
         return
     if event == "c_return" or frame.f_code.co_code[frame.f_lasti] == opmap["RESUME"]:
         place = tuple([(each.f_code.co_qualname, each.f_lasti) for each, _ in islice(walk_stack(frame), 2)])
-        if place not in _tried and task_to_preempt(frame) is not None:
-            _tried.add(place)
-            raise Interrupted(SqlError("57014", str(place)))  # This also removes the profile function.
+        if place not in _tried:
+            fault(frame, place)
 
 
-def _switch(session: Any, context: Any, arguments: Any) -> bool:
+def _interrupt(_: bool, frame: FrameType, place: object) -> None:
+    if task_to_preempt(frame) is not None:
+        _tried.add(place)
+        raise Interrupted(SqlError("57014", str(place)))  # This also removes the profile function.
+
+
+def _offload(pid: int, frame: FrameType, place: object) -> None:
+    session: Any = offloadable_session(frame)
+    if session is not None and session.context.backend_pid == pid:
+        _tried.add(place)
+        sys.setprofile(None)
+        if (worker := session.workers.fork(session)) is not None:
+            raise worker.offloaded_exception()
+
+
+def _switch(fault: Callable[..., None], session: Any, context: Any, arguments: Any) -> bool:
     was_on = sys.getprofile() is not None
-    sys.setprofile(_interrupt if arguments[0] else None)
+    sys.setprofile(partial(_at_new_places, partial(fault, arguments[0])) if arguments[0] else None)
     return was_on
 
 
 def _compile(context: Any, routine: Any, site: Any, scope: int) -> Any:
     if routine.name == "forge":
         return lambda session, context, arguments: arguments[0]
-    if routine.name == "interrupt":
-        return _switch
+    if fault := {"interrupt": _interrupt, "offload": _offload}.get(routine.name):
+        return partial(_switch, fault)
     return compile_routine(context, routine, site, scope)
 
 

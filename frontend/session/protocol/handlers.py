@@ -286,6 +286,8 @@ class Session(Client):
             raise end
         elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
             self.block.undo_statement()
+        if self.block.transaction is not None and not statement[0].has_side_effects:
+            self.block.begin_statement()  # An inline read has set no mark, so a retry would undo the statement before.
         self.limits.begin_statement()
         missed = end.pending if isinstance(end, WouldBlock) else None
         if missed is not None and self.block.transaction is None and not self.settings.touched:
@@ -811,8 +813,10 @@ class Session(Client):
                     transaction.depend(batch.relations)
                 rows = batch.run(state)
             elif batch.is_short:
+                block.begin_statement()
                 rows = runner.write_short(batch.planned, state)
             else:
+                block.begin_statement()
                 rows = runner.write_inline(batch.planned, state)
             reply = prefix + batch.encode(rows) if rows and batch.encode is not None else prefix
             count = len(rows) if batch.counts_rows else state.processed

@@ -354,6 +354,7 @@ class Runner:
         transaction = block.next_statement()
         state = self.prepare(transaction, parameters)
         if planned.has_side_effects:
+            block.begin_statement()
             return self.write_inline(planned, state)
         if not transaction.is_read_committed:
             transaction.depend(planned.relations)
@@ -361,6 +362,9 @@ class Runner:
 
     def write_inline(self, planned: PlannedStatement, state: ExecutionState) -> Any:
         """Run a plan of small, fixed cost that writes, locks rows or uses sequences in one call; return its rows.
+
+        The caller must have called `begin_statement`. This method can be offloaded from its first instruction, and a
+        mark that only the worker has would make a retry in the node undo the previous statement too.
 
         Raises:
             MustWait, WouldBlock, LockConflict, Offloaded: The statement must continue in a task.
@@ -373,7 +377,6 @@ class Runner:
             raise MustWait
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
-        self._block.begin_statement()
         transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
 
@@ -411,6 +414,8 @@ class Runner:
     def write_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
         """Run a statement that writes or locks few rows in one call, with a CPU time limit; return its rows.
 
+        As for `write_inline`, the caller must have called `begin_statement`.
+
         Raises:
             TimeSliceExceeded: The statement ran too long or must wait for a lock. It has been undone, except for its
                 locks.
@@ -420,7 +425,6 @@ class Runner:
             raise TimeSliceExceeded
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
-        self._block.begin_statement()
         meter = transaction.meter
         read, written = meter.read, meter.written
         try:

@@ -1,10 +1,14 @@
 """A statement that is canceled at any place leaves no role, setting, trigger or row behind.
 
 Method: `tests.frontend.faulty_node` cancels a statement at each place in turn, and a handler compares the session's
-state with that before. The statements run code as another role.
+state with that before. The statements run code as another role. Likewise, a statement that is offloaded at any place
+and then retried must undo its own writes and no others.
 """
 
 from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor, wait
+from itertools import count
 
 import pytest
 
@@ -57,3 +61,35 @@ def test_cancel_at_every_place(statement: str) -> None:
         with server.connect(user="mal") as attacker:
             attacker.execute(ATTACK.format(state=STATE, statement=statement))
             assert attacker.execute("SELECT pg_temp.attack() > 10 FROM pg_sleep(0.01)").fetchall() == [(True,)]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("condition", "is_prepared"), [("id = 1", True), ("id = 1", False), pytest.param("id < 2", True, marks=soak)]
+)
+def test_offload_at_every_place(condition: str, is_prepared: bool) -> None:
+    server, update = Server(), f"UPDATE account SET balance = balance + 1 WHERE {condition}"
+    server.module = "tests.frontend.faulty_node"
+    with ThreadPoolExecutor() as pool, server, server.connect() as session, server.connect() as holder:
+        holder.execute(
+            "CREATE FUNCTION offload(int) RETURNS bool RETURN true;"
+            "CREATE TABLE account (id int PRIMARY KEY, balance int); INSERT INTO account VALUES (1, 0), (2, 0)"
+        )
+        session.execute(update, prepare=is_prepared)
+        for number in count(1):
+            session.execute("BEGIN; UPDATE account SET balance = balance - 1 WHERE id = 2")
+            holder.execute("BEGIN; SELECT FROM account WHERE id = 1 FOR UPDATE")
+            holder.execute(f"SELECT offload({session.info.backend_pid}) FROM pg_sleep(0)")
+            running = pool.submit(session.execute, update, prepare=is_prepared)
+            waits = "SELECT 1 FROM pg_locks WHERE NOT granted"
+            while not (wait([running], 0.005).done or holder.execute(waits).fetchall()):
+                pass
+            holder.execute("COMMIT")
+            running.result()
+            session.execute("COMMIT")
+            is_done = holder.execute("SELECT offload(0) FROM pg_sleep(0)").fetchall() == [(True,)]
+            assert holder.execute("SELECT balance FROM account ORDER BY id").fetchall() == [(number + 1,), (-number,)]
+            if is_done:
+                break
+        assert number > 5
