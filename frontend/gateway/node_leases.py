@@ -275,7 +275,7 @@ class LeaseExpiry:
         deadlines = self._deadlines if now - self._polled_at < GRACE_SECONDS else {}  # the holders were cut off too
         self._deadlines, self._polled_at = {}, now
         for number, row, commit_ts in list(_held(view)):
-            # A jump of the leader's clock expires all leases together, so the grace period begins only then.
+            # The grace period begins at the expiry, because a jump of the leader's clock also expires healthy leases.
             left_seconds = GRACE_SECONDS if view.snapshot - commit_ts > EXPIRY_SECONDS * 1e6 else EXPIRY_SECONDS
             self._deadlines[commit_ts] = min(deadlines.get(commit_ts, math.inf), now + left_seconds)
             if now > self._deadlines[commit_ts]:

@@ -528,7 +528,7 @@ class StartupHandler(asyncio.Protocol):
         assert self._startup is not None
         assert self._transport is not None
         if self._startup.is_revoked():  # The client decides how long the exchange takes.
-            raise SqlError("28P01", f'password authentication failed for user "{self._startup.user}"', severity="FATAL")
+            raise scram.password_failure(self._startup.user)
         self._done = True
         self._deadline.cancel()
         self._listener.pending_connections.leave(self._transport)
