@@ -82,6 +82,7 @@ from storage.encoding.versions import (
     timestamp_of,
     write_batch,
 )
+from storage.fork_pin import ForkPin
 from storage.mvcc import version_archive
 from storage.mvcc.derived_indexes import Derivation, are_steps
 from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, dropped_record, with_queue
@@ -162,7 +163,7 @@ def _options(block_cache: Cache, write_buffer_bytes: int) -> Options:
     options.set_manifest_preallocation_size(64 << 10)  # a storage node has many views, and the default is 4 MB each
     # A MANIFEST quotes the first and last key of every file that it has listed, and erasure cannot ask for a new one.
     options.set_max_manifest_file_size(1)
-    options.set_max_open_files(-1)  # a forked worker must not have to open files (see `prepare_fork`)
+    options.set_max_open_files(-1)  # a forked worker must not have to open files (see `storage.fork_pin`)
     options.set_paranoid_checks(True)
     options.set_level_compaction_dynamic_level_bytes(True)
     # Every new file contains the frontier key and some table's keys, and so overlaps everything in between. The next
@@ -896,27 +897,12 @@ class StorageView:
 
     # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def prepare_fork(self) -> object:
-        """Prepare for a fork. Must be called immediately before it.
-
-        Only the calling thread survives in the worker, so locks held by RocksDB's other threads are never released
-        there. The worker must therefore not need to write buffered events or to acquire RocksDB's newest state.
-
-        Returns:
-            An iterator that pins the newest state. The worker must keep it alive, and the parent must release it.
-        """
+    def prepare_fork(self) -> ForkPin:
+        """Write the buffered events, which a worker could not do, and pin the result. Call it just before a fork."""
         cache = self.store.cache
         cache.left |= cache.begun
         cache.begun.clear()
-        return self.written_database().iter()
-
-    def try_read(self) -> None:
-        """Probe RocksDB with one read, as the first action of a forked worker.
-
-        The call never returns if RocksDB changed its state during the fork while holding the lock that readers need to
-        pick up the change.
-        """
-        self._database.get(META_KEY)
+        return ForkPin(self.written_database())
 
     def become_worker(self) -> object:
         """Switch to read-only operation in a forked worker.

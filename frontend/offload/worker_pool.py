@@ -11,10 +11,10 @@ worker) reserved for the other roles. A statement whose role has used its share 
 queue.
 
 **Hung workers.** A RocksDB thread may hold a mutex during the fork, and no thread in the worker would ever release it.
-The storage view is configured so that reads take no such mutex (`storage.view`), unless RocksDB changed its state
-during the fork. Each worker therefore starts with a test read; if the read hangs, the worker is killed and another is
-forked. A worker that hangs later is detected because it sleeps without using CPU time. It is killed, and the statement
-fails with a hint to retry.
+Reads take no such mutex unless RocksDB changed its state during the fork (`storage.fork_pin`). Each worker therefore
+starts with a test read; if the read hangs, or still could, the worker is killed and another is forked. A worker that
+hangs later is detected because it sleeps without using CPU time. It is killed, and the statement fails with a hint to
+retry.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, LockKey
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
+from storage.fork_pin import ForkPin
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from frontend.offload.interruptible import Work
     from frontend.sql.ddl.sequence_allocator import RunUsage, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
+    from storage.local.write_spill import Overflow
     from storage.ranges.gateway_view import GatewayView
     from storage.ranges.range_map import RangeMap
     from storage.view import StorageView
@@ -216,17 +218,16 @@ class WorkerPool:
         began = perf_counter()
         transaction = session.block.transaction
         overflow = transaction.overflow if transaction is not None else None
-        spilled = overflow.prepare_fork() if overflow is not None else None
         used = mmap.mmap(-1, USED.size)
         metered_seconds = session.tasks.meter.reading()[0]
-        process, connection, kept = self._fork(session.view)
+        process, connection, kept = self._fork(session.view, overflow)
         if not process:
             try:
                 self.enabled = False
                 bytes_max = min(self._bytes_max, call_bytes_max or self._bytes_max)
                 before = ForkBaseline(session, None if call_bytes_max else transaction)
                 self.worker_side = WorkerSide(
-                    session, connection, used, bytes_max, self.transaction_ids, (kept, spilled, self.running), before
+                    session, connection, used, bytes_max, self.transaction_ids, (kept, self.running), before
                 )
                 session.replies.worker_side = self.worker_side
                 session.tasks.meter.seconds = metered_seconds  # The CPU clocks of a new process start again at zero.
@@ -247,7 +248,7 @@ class WorkerPool:
         self.running.add(worker)
         return worker
 
-    def _fork(self, view: StorageView) -> tuple[int, socket.socket, object]:
+    def _fork(self, view: StorageView, overflow: Overflow | None) -> tuple[int, socket.socket, object]:
         """Fork until a worker passes its test read, at most `FORKS_MAX` times.
 
         Returns:
@@ -257,7 +258,8 @@ class WorkerPool:
         parent = os.getpid()
         attempt = 1
         while True:
-            kept = view.prepare_fork()
+            kept = [view.prepare_fork(), *(overflow.prepare_fork() if overflow is not None else ())]
+            pins = [each for each in kept if isinstance(each, ForkPin)]
             here, there = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
             process = os.fork()
             if not process:
@@ -265,14 +267,15 @@ class WorkerPool:
                     exit_with_parent(parent)
                     os.nice(NICENESS)
                     here.close()
-                    view.try_read()
+                    for pin in pins:
+                        pin.try_read()
                     there.send(bytes((ipc.ALIVE,)))
                 except BaseException:
                     logger.exception("a forked worker failed its startup read")
                     os._exit(1)
                 return 0, there, kept
             there.close()
-            if _has_started(process, here) or attempt == FORKS_MAX:
+            if _has_started(process, here, pins) or attempt == FORKS_MAX:
                 return process, here, kept
             attempt += 1
             self.hung += 1
@@ -660,13 +663,13 @@ def _answer_of(call: Callable[[], Any]) -> tuple[bool, Any]:
         return False, ipc.describe_error(error)
 
 
-def _has_started(process: int, connection: socket.socket) -> bool:
-    """Check whether a new worker has completed its test read, or is merely waiting to be scheduled."""
+def _has_started(process: int, connection: socket.socket, pins: list[ForkPin]) -> bool:
+    """Check whether a new worker has completed its test read, or is sure to when it is scheduled."""
     connection.settimeout(ALIVE_SECONDS)
     try:
         connection.recv(1)
     except TimeoutError:
-        return _activity(process)[0] != "S"
+        return _activity(process)[0] != "S" and all(pin.is_current() for pin in pins)
     return True
 
 

@@ -27,9 +27,10 @@ from threading import Thread
 from typing import IO, Any, Protocol
 from weakref import WeakValueDictionary
 
-from rocksdict import DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
 from storage.disk_room import require_free
+from storage.fork_pin import ForkPin
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan
 from storage.store import Scan
 
@@ -49,6 +50,7 @@ _HEAD = struct.Struct(">BQ")
 _NUMBER = struct.Struct(">Q")
 _STEP_KEYS = 500
 _MEMTABLE_BYTES = 32 << 20
+_CACHE_BYTES, _BLOCK_BYTES = 32 << 20, 4 << 10  # RocksDB's defaults
 _CHECK_BYTES = 256 << 10  # spilled between two checks of the free disk space
 _NEVER = 1 << 30
 
@@ -98,7 +100,7 @@ class Overflow:
         transaction.bytes_max = 0  # makes every further write take the over-limit path
 
     def prepare_fork(self) -> list[object]:
-        """Return the spilled write buffers, and iterators that pin their state, for a forked worker to keep alive.
+        """Return the spilled write buffers, and the pins of their state, for a forked worker to keep alive.
 
         Call it immediately before the fork. The worker may read other transactions' writes, and must never free them:
         RocksDB would wait for its threads.
@@ -131,6 +133,10 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         options.set_max_write_buffer_number(4)
         options.set_max_open_files(-1)
         options.set_compression_type(DBCompressionType.lz4())
+        table = BlockBasedOptions()
+        # The default cache has locks, which a compaction could hold during a fork.
+        table.set_block_cache(Cache.new_hyper_clock_cache(_CACHE_BYTES, _BLOCK_BYTES))
+        options.set_block_based_table_factory(table)
         # Never stall writes for compaction. Reads tolerate the additional files.
         options.set_level_zero_slowdown_writes_trigger(_NEVER)
         options.set_level_zero_stop_writes_trigger(_NEVER)
@@ -319,13 +325,9 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     # ── forked workers and cleanup ─────────────────────────────────────────────────────────────────────────────────
 
-    def prepare_fork(self) -> object:
-        """Return an iterator that pins the current RocksDB state. Call it immediately before a fork.
-
-        The forked worker must keep the iterator alive, so that its reads need no lock that another thread held at the
-        fork.
-        """
-        return self._database.iter()
+    def prepare_fork(self) -> ForkPin:
+        """Pin the current RocksDB state. Call it immediately before a fork."""
+        return ForkPin(self._database)
 
     def become_worker(self) -> None:
         """Keep all further writes in memory. Called in a forked worker."""

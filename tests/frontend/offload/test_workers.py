@@ -27,12 +27,14 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 from psycopg import errors, pq
+from rocksdict import Rdict
 
 from frontend.offload import offloadable
 from frontend.offload import worker_pool as offload_copies
 from frontend.offload.tasks import TICK
 from frontend.offload.worker_pool import WorkerPool
 from frontend.sql.executor.state import Sleep
+from storage.fork_pin import ForkPin
 from tests.server import Server
 from tests.soak import soak
 
@@ -483,32 +485,38 @@ def test_texts_too_long_for_the_plan_cache(node: Server, connection: Connection)
     assert connection.execute("execute long").fetchall() == [(number,) for number in range(1, 11)]
 
 
-def test_a_worker_that_cannot_read_is_forked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_scheduled", [True, False])
+def test_a_worker_that_cannot_read_is_forked_again(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_scheduled: bool
+) -> None:
     """This happens when another thread holds a RocksDB lock at the time of the fork."""
-    monkeypatch.setattr(
-        offload_copies, "ALIVE_SECONDS", 1.0
-    )  # A worker that has not been scheduled by then is assumed to be healthy.
+    monkeypatch.setattr(offload_copies, "ALIVE_SECONDS", 1.0 if is_scheduled else 0.01)
+    if not is_scheduled:
+        monkeypatch.setattr(offload_copies, "_activity", lambda _: ("R", 0))
+    database = Rdict(str(tmp_path))
     lock = threading.Lock()
     lock.acquire()
 
     class HeldView:
         forks = 0
 
-        def prepare_fork(self) -> None:
+        def prepare_fork(self) -> ForkPin:
             self.forks += 1
-
-        def try_read(self) -> None:
+            pin = ForkPin(database)
             if self.forks < 3:
-                lock.acquire()
+                database[b"key"] = b"value"
+                database.flush()
+                monkeypatch.setattr(pin, "try_read", lock.acquire)
+            return pin
 
     view = HeldView()
     copies = WorkerPool(1)
-    process, way, _ = copies._fork(view)  # type: ignore[arg-type]
+    process, way, _ = copies._fork(view, None)  # type: ignore[arg-type]
     if not process:
         os._exit(0)
+    assert (view.forks, copies.hung) == (3, 2)
     assert os.waitpid(process, 0) == (process, 0)
     way.close()
-    assert (view.forks, copies.hung) == (3, 2)
 
 
 @pytest.mark.long

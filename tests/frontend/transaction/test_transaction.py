@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from rocksdict import Options, Rdict, RdictIter
+from rocksdict import Options, Rdict
 
 from frontend.errors import SqlError
 from frontend.session.state.lock_release import LOCKS_PER_ITERATION, IncrementalRelease, release_locks
@@ -37,6 +37,7 @@ from frontend.transaction.transaction import (
     Transaction,
 )
 from frontend.transaction.visibility import StatementView
+from storage.fork_pin import ForkPin
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.mvcc.store import VersionedStore
 from storage.store import Scan
@@ -181,7 +182,7 @@ def test_fork_preparation_creates_iterators_for_open_files_only(store: Versioned
     transaction.put(b"k03", b"", INSERT)
     assert transaction.overflow is not None
     assert isinstance(transaction.writes, SpilledWrites)
-    assert [type(kept) for kept in transaction.overflow.prepare_fork()] == [SpilledWrites, RdictIter]
+    assert [type(kept) for kept in transaction.overflow.prepare_fork()] == [SpilledWrites, ForkPin]
     transaction.writes.close()
     assert [type(kept) for kept in transaction.overflow.prepare_fork()] == [SpilledWrites]
 
