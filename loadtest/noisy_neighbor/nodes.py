@@ -153,7 +153,9 @@ def node(kind: str) -> Iterator[Node]:
             yield Leader(cluster)
     elif kind == "postgresql":
         port = free_port()
-        with PostgresServer({"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}, port=port) as server:
+        settings = {"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}
+        # By default, an endless statement keeps running after its client has disconnected.
+        with PostgresServer({**settings, "client_connection_check_interval": "100"}, port=port) as server:
             yield Reference(server, port)
     else:
         with tempfile.TemporaryDirectory(prefix="boreal-neighbors-") as directory:
