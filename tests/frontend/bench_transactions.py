@@ -34,6 +34,7 @@ from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
 from frontend.wire.write_batching import WriteBatcher
 
+ERROR = b"SERROR\0"  # The first field of an ErrorResponse
 SYNC = message(b"S", b"")
 TAIL = message(b"D", b"P\0") + message(b"E", b"\0" + bytes(4)) + SYNC
 
@@ -86,8 +87,9 @@ class Client:
 
     def next(self) -> None:
         bench = self.bench
-        if b"E\0" in self.received[:2]:
-            raise RuntimeError(f"{self.received!r}")
+        if ERROR in self.received:
+            bench.finished.set_exception(RuntimeError(f"{self.received!r}"))
+            return
         if not self.steps:
             if self.values:
                 bench.done += 1
@@ -96,8 +98,6 @@ class Client:
                 if not bench.left:
                     bench.finished.set_result(None)
                 return
-            if b"E" in self.received[:1]:
-                bench.retried += 1
             draw = bench.random.randrange
             aid, bid, tid = draw(bench.accounts) + 1, draw(bench.scale) + 1, draw(bench.scale * 10) + 1
             delta = draw(-5000, 5000)
@@ -126,7 +126,7 @@ class Bench:
         self.accounts = scale * 100_000
         self.random = random.Random(7)
         self.script: tuple[str, ...] = ()
-        self.done = self.retried = self.left = 0
+        self.done = self.left = 0
         self.stopping = False
         self.clients = [Client(self) for _ in range(clients)]
         for number, client in enumerate(self.clients):
@@ -149,7 +149,7 @@ class Bench:
         client.on_ready = lambda: answered.set_result(None)
         client.send(data)
         await answered
-        assert client.received[:1] != b"E", client.received
+        assert ERROR not in client.received, client.received
         return client.received
 
     async def prepare(self) -> None:
@@ -174,6 +174,24 @@ class Bench:
             for sql in ("set pg_stat_statements.track = 'top'", "set log_min_duration_statement = 1000"):
                 await self.call(client, message(b"Q", sql.encode() + b"\0"))
 
+    def _start(self, script: str) -> None:
+        self.script = SCRIPTS[script]
+        self.done = 0
+        self.stopping = False
+        self.left = len(self.clients)
+        self.finished = self.loop.create_future()
+        for client in self.clients:
+            client.on_ready = client.next
+            client.steps, client.values, client.received = [], {}, b""
+            self.loop.call_soon(client.next)
+
+    async def run_once(self, script: str) -> int:
+        """Run `script` once on every client, concurrently. Return the number of transactions."""
+        self._start(script)
+        self.loop.call_soon(setattr, self, "stopping", True)
+        await self.finished
+        return self.done
+
     async def run(self, script: str, seconds: float) -> tuple[int, float, float]:
         """Run `script` on all clients for `seconds`.
 
@@ -181,17 +199,9 @@ class Bench:
             The number of transactions, then the CPU time per transaction in µs of the event loop thread and of the
                 process.
         """
-        self.script = SCRIPTS[script]
-        self.done = self.retried = 0
-        self.stopping = False
-        self.left = len(self.clients)
-        self.finished = self.loop.create_future()
         usage = resource.getrusage(resource.RUSAGE_SELF)
         began = thread_time()
-        for client in self.clients:
-            client.on_ready = client.next
-            client.steps, client.values, client.received = [], {}, b""
-            self.loop.call_soon(client.next)
+        self._start(script)
         self.loop.call_later(seconds, setattr, self, "stopping", True)
         await self.finished
         own = thread_time() - began
@@ -227,9 +237,7 @@ async def main() -> None:
             if profile is not None:
                 profile.disable()
             print(
-                f"{script:14} {count / (perf_counter() - began):8.0f}/s   loop {own:7.1f} µs   process {total:7.1f} "
-                "µs   "
-                f"retried {100 * bench.retried / count:4.1f} %",
+                f"{script:14} {count / (perf_counter() - began):8.0f}/s   loop {own:7.1f} µs   process {total:7.1f} µs",
                 flush=True,
             )
             if profile is not None:
