@@ -31,6 +31,15 @@ def quote_identifier(name: str) -> str:
     return f'"{escaped}"'
 
 
+def quote_string(text: str) -> str:
+    """Return `text` as a standard string constant. Use it in all SQL that is sent to clients.
+
+    An escape string would be unsafe there, because the conversion to SJIS turns a yen sign into a backslash.
+    """
+    escaped = text.replace("'", "''")
+    return f"'{escaped}'"
+
+
 def quote_literal(text: str) -> str:
     """Return `text` as a string literal, using E'' if it has backslashes so that no setting changes its meaning."""
     escaped = text.replace("'", "''")

@@ -198,7 +198,7 @@ class PgOutput:
         chosen = self._publications
         if chosen is None or chosen.catalog is not part.catalog:
             names = [name for name in self._names if part.catalog.publication(name) is not None]
-            Publications(self._newest(), [name for name in self._names if name not in names])
+            Publications(self._newest(), [name for name in self._names if part.catalog.publication(name) is None])
             chosen = self._publications = Publications(part.catalog, names)
             self._encodings = {}
         return chosen

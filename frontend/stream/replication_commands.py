@@ -16,6 +16,8 @@ from frontend.errors import SqlError, unsupported
 SnapshotUse = Literal["export", "use", "nothing"]
 
 NAME_BYTES_MAX = 63
+CHARACTERS_MAX = 64 << 10
+"""The longest command or list of publications. The parser cannot be preempted."""
 _WORD = frozenset(string.ascii_letters + string.digits + "_$")
 _HEXADECIMAL = frozenset(string.hexdigits)
 _COMMANDS = frozenset(
@@ -116,13 +118,15 @@ def read_command(text: str) -> ReplicationCommand:
     """Parse a replication command.
 
     Raises:
-        SqlError: Syntax error (42601), or an unsupported command or option (0A000).
+        SqlError: Syntax error (42601), an unsupported command or option (0A000), or excessive length (54000).
     """
+    _require_short(text, "replication command")
     return _Reader(tokens_of(text)).read()
 
 
 def identifiers(text: str) -> list[str]:
     """Parse a comma-separated list of names, as in publication_names. Raise SqlError 42602 if it is malformed."""
+    _require_short(text, "publication_names")
     try:
         tokens = tokens_of(text)
     except SqlError:
@@ -140,7 +144,12 @@ def identifiers(text: str) -> list[str]:
             break
         if following != Token("character", ","):
             raise _no_names()
-    return names
+    return list(dict.fromkeys(names))
+
+
+def _require_short(text: str, what: str) -> None:
+    if len(text) > CHARACTERS_MAX:
+        raise SqlError("54000", f"{what} is too long", hint=f"Use at most {CHARACTERS_MAX} characters.")
 
 
 def _no_names() -> SqlError:

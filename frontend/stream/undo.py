@@ -28,7 +28,7 @@ from time import perf_counter
 from typing import NamedTuple, TypeVar
 
 from frontend.access.privileges import Principal, history_denied, readable_columns
-from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.types import Types
@@ -393,7 +393,7 @@ class _TableUndo:
             f"SELECT FROM {wanted} LEFT JOIN ({found}) AS t USING (content) "
             "GROUP BY wanted.content, copies HAVING pg_catalog.count(t.content) = copies"
         )
-        check = f"sys.check_undo(pg_catalog.count(*), {len(self._copies)}, {quote_literal(self._name)})"
+        check = f"sys.check_undo(pg_catalog.count(*), {len(self._copies)}, {quote_string(self._name)})"
         return f"SELECT {check} FROM ({equal}) AS t;"
 
     def _delete_equal(self, rows: list[Texts]) -> Work[str]:
@@ -426,12 +426,12 @@ def _cast(types: Types, oid: int) -> str:
 
 
 def _literal(text: str | None) -> str:
-    return "NULL" if text is None else quote_literal(text)
+    return "NULL" if text is None else quote_string(text)
 
 
 def _row_literal(row: Texts) -> str:
     """Return the result of sys.row_text for a row, as a literal."""
-    return quote_literal(f"({','.join(['' if text is None else quote_field(text) for text in row])})")
+    return quote_string(f"({','.join(['' if text is None else quote_field(text) for text in row])})")
 
 
 def _values(copies: dict[Texts, int]) -> Work[str]:
@@ -445,5 +445,5 @@ def _values(copies: dict[Texts, int]) -> Work[str]:
 
 def _checked(statement: str, rows: int, what: str) -> str:
     """Wrap a statement so that it fails unless it changes exactly `rows` rows."""
-    check = f"sys.check_undo(pg_catalog.count(*), {rows}, {quote_literal(what)})"
+    check = f"sys.check_undo(pg_catalog.count(*), {rows}, {quote_string(what)})"
     return f"WITH done AS ({statement} RETURNING 1) SELECT {check} FROM done;"

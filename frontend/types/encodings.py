@@ -133,6 +133,7 @@ class _Differences:
         refused: A translation table applied before encoding. It replaces characters that only Python supports, or
             that PostgreSQL encodes differently, with placeholders that trigger the error handler.
         instead: A translation table applied after decoding, from Python's characters to PostgreSQL's.
+        to_ascii: A translation table of the characters that are encoded as ASCII ones.
     """
 
     def __init__(self, name: str, codec: str | None) -> None:
@@ -140,6 +141,7 @@ class _Differences:
         self.errors = "strict"
         self.refused: dict[int, int] = {}
         self.instead: dict[int, str] = {}
+        self.to_ascii: dict[int, int] = {}
         if data is None or codec is None:
             return
         self.errors = f"boreal-{name}"
@@ -148,6 +150,8 @@ class _Differences:
         for place, (character, octets) in enumerate(data["write"].items()):
             self.refused[ord(character)] = _PRIVATE + place
             written[_PRIVATE + place] = bytes.fromhex(octets)
+            if octets and int(octets, 16) < 0x80:
+                self.to_ascii[ord(character)] = int(octets, 16)
         if not data["private"]:
             self.instead |= dict.fromkeys(range(0xE000, 0xF900), _NOTHING)
             self.refused |= dict.fromkeys(range(0xE000, 0xF900), ord(_NOTHING))
@@ -213,12 +217,18 @@ _OID = Struct("!I")
 
 
 class Recoder:
-    """Converts between a client's character set and UTF-8. ASCII passes through, since it is the same in every set."""
+    """Converts between a client's character set and UTF-8. ASCII passes through, since it is the same in every set.
+
+    Attributes:
+        to_ascii: A translation table of the characters that reach the client as ASCII ones, such as the yen sign in
+            SJIS, which becomes a backslash. Apply it to text before that is escaped.
+    """
 
     def __init__(self, encoding: Encoding) -> None:
         if encoding.codec is None or not encoding.exact:
             raise unsupported(f"the character set {encoding.name}")
         self.encoding = encoding
+        self.to_ascii = _differences(encoding.name).to_ascii
 
     def to_server(self, data: bytes) -> bytes:
         """Convert text received from the client to UTF-8."""

@@ -736,6 +736,8 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
     connection = client.connection
     code = 1 if options.format == "binary" else 0
     connection.send(messages.copy_out_response(code, [code] * len(columns)))
+    if recoder is not None:
+        names = [name.translate(recoder.to_ascii) for name in names]
     encoder: Any = BinaryEncoder(names) if code else make_text_encoder(options, names)
     text_recoder = None if code else recoder
     encode = _encoder_of(client, columns, encoder, recoder, options.format, as_stored)
@@ -828,6 +830,8 @@ def _encoder_of(
         while bytes_max > 0 and (some := list(islice(rows, COPY_TO_BATCH_ROWS))):
             turned = zip(*some, strict=True) if decode is None else decode(some)
             texts = [write(values) for write, values in zip(writers, turned, strict=True)]
+            if recoder is not None and recoder.to_ascii:
+                texts = [[text and text.translate(recoder.to_ascii) for text in column] for column in texts]
             if copy_format == "text" and texts:
                 encoded = encoder.columns_of(texts, plain)
             else:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NoReturn
 from frontend.access.memberships import is_superuser
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import Steps
+from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.protocol.handlers import Session
 from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
@@ -87,6 +88,8 @@ class ReplicationSession(Session):
         self.tasks.start(run_blocking(self._run(sql)))
 
     def _only_shows(self, sql: str) -> bool:
+        if len(sql) > TEXT_HERE_MAX:  # The parser would block the node.
+            return False
         return all(isinstance(each.statement, ast.Show) for each in self.gateway.parse(sql))
 
     def _run(self, sql: str) -> Steps[None]:

@@ -22,7 +22,15 @@ from frontend.sql.binder.on_conflict import bind_on_conflict
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.queries import Body, add_sets, bind_query, projected
 from frontend.sql.binder.row_security import conflict_checks, row_checks
-from frontend.sql.binder.scopes import NamespaceItem, RowSource, Source, TableSource, check_conflicts, set_lateral
+from frontend.sql.binder.scopes import (
+    NamespaceItem,
+    RowSource,
+    Source,
+    TableSource,
+    check_conflicts,
+    not_written_yet,
+    set_lateral,
+)
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.stored_expressions import assign, row_namespace
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
@@ -46,6 +54,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.walk import references
 from frontend.types import oids
 from storage.catalog.objects import Column, Table, View
 
@@ -503,6 +512,12 @@ def _source_plan(sources: Sequence[Source], condition: logical.Expression | None
     return plan
 
 
+def _keeps_row_key(target: logical.WriteTarget, assigned: Assigned) -> bool:
+    """Check whether an UPDATE certainly leaves each row under its key."""
+    written = {number for number, _ in (*assigned.values, *target.generated)}
+    return not target.keys and not any(target.has_triggers or number in written for number in target.table.row_key)
+
+
 def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     target = _bind_target_item(query, node.target, "UPDATE")
     source = target.source
@@ -542,6 +557,10 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     write_target = bind_target(query.binding, target.table, target.row_ids, ("UPDATE",))
     view_checks = () if target.written is None else target.written.checks
     write_target = replace(write_target, partition_id=partition_id, view_checks=view_checks)
+    for name, identifier in source.system_ids().items():  # The scan has only the old row's values.
+        is_valid = name == "tableoid" or (name == "ctid" and _keeps_row_key(write_target, assigned))
+        if not is_valid and identifier in references((returning, view_checks)):
+            raise not_written_yet(name, 0)
     assert source.privileges is not None
     return logical.Update(
         columns=columns,

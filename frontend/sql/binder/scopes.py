@@ -119,6 +119,11 @@ class TableSource(Source):
         """Limit the scan's output to the attributes used so far."""
         self._scanned = tuple(sorted(self._columns))
 
+    def system_ids(self) -> dict[str, int]:
+        """Return the column ids of the system columns used so far, by name."""
+        used = self._columns
+        return {name: used[attribute].id for name, (attribute, _) in SYSTEM_COLUMNS.items() if attribute in used}
+
     def yields(self, attribute: int) -> bool:
         """Check whether the scan outputs the attribute or can still be extended to do so."""
         return self._scanned is None or attribute in self._scanned
@@ -548,23 +553,23 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
             return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
         if name == "tableoid":
             return logical.Constant(type=oids.OID, value=item.source.table.oid, position=position)
-        raise _not_written_yet(name, position)
+        raise not_written_yet(name, position)
     if isinstance(item.source, VirtualSource) and item.source.relation.is_table:
         if name == "ctid":
             raise unsupported("system column ctid of a system catalog or a sequence", position=position or None)
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         if item.source.is_partitioned:
-            raise _not_written_yet(name, position)
+            raise not_written_yet(name, position)
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)
     if isinstance(item.source, RowSource) and item.source.privileges is not None:
         if name == "xmax" and item.source.xmax is not None:
             return reference(item.source.xmax, position)
-        raise _not_written_yet(name, position)
+        raise not_written_yet(name, position)
     return None
 
 
-def _not_written_yet(name: str, position: int) -> SqlError:
+def not_written_yet(name: str, position: int) -> SqlError:
     """Build the 0A000 error for a system column whose value is not known until COMMIT."""
     return unsupported(f"system column {name} of a row that the statement writes", position=position or None)
 

@@ -15,7 +15,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.from_items import find_relation
 from frontend.sql.binder.operations import call_by_name, make_operator
 from frontend.sql.binder.partitions import bind_keys, use_subtree
-from frontend.sql.binder.scopes import Source
+from frontend.sql.binder.scopes import Source, TableSource
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, bind_in_row, row_namespace
 from frontend.sql.parser import ast
@@ -121,7 +121,9 @@ def partition_column(query: Query, table: Table, source: Source | None) -> int:
     """Make tableoid in RETURNING refer to the partition of the written row, and return that column's id, or 0."""
     if table.partition_key is None or source is None:
         return 0
-    identifier = query.binding.new_id()
+    # The expressions of a view are already bound to the scan's column. Like `row_ids`, its id serves for both rows.
+    scanned = source.system_ids() if isinstance(source, TableSource) else {}
+    identifier = scanned.get("tableoid") or query.binding.new_id()
     query.binding.owners[identifier] = query
     source.written_partition = logical.ColumnRef(type=oids.OID, id=identifier)
     return identifier

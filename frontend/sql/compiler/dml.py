@@ -189,16 +189,22 @@ def new_row_code(pipe: Pipeline, values: Sequence[logical.Expression | None], sc
     return f"[{', '.join(['None' if value is None else pipe.code(value, scope) for value in values])}]"
 
 
-def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consume) -> None:
-    """Emit the RETURNING expressions over the written row, followed by the consumer's code."""
-    never = {*node.target.not_null, *node.target.table.row_key}
+def _with_written_row(pipe: Pipeline, target: logical.WriteTarget, scope: Scope, row: str) -> Scope:
+    """Return `scope` with the target's columns and tableoid bound to a row that has been written."""
+    never = {*target.not_null, *target.table.row_key}
     inner = dict(scope)
-    for place, identity in enumerate(node.target.row_ids):
+    for place, identity in enumerate(target.row_ids):
         if identity:
             inner[identity] = Binding(f"{row}[{place}]", place + 1 not in never, row, place)
-    if node.target.partition_id:
-        writer = pipe.module.bind(row_writer(node.target), "writer")
-        inner[node.target.partition_id] = Binding(f"{writer}.partition_oid({row}, context)", False)
+    if target.partition_id:
+        writer = pipe.module.bind(row_writer(target), "writer")
+        inner[target.partition_id] = Binding(f"{writer}.partition_oid({row}, context)", False)
+    return inner
+
+
+def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consume) -> None:
+    """Emit the RETURNING expressions over the written row, followed by the consumer's code."""
+    inner = _with_written_row(pipe, node.target, scope, row)
     found = dict(scope)
     for column, expression in zip(node.columns, node.returning, strict=True):
         binding = pipe.value(expression, inner)
@@ -219,6 +225,7 @@ def _check_policies(
     ids: tuple[int, ...],
     subject: str = "new row",
     changed: frozenset[int] | None = None,
+    key: str = "None",
 ) -> None:
     """Emit the row-level security checks for a row.
 
@@ -228,6 +235,7 @@ def _check_policies(
         ids: The column ids by which the checks refer to the row's columns.
         subject: What error messages call the row.
         changed: The attributes that an UPDATE assigns, or None for an INSERT.
+        key: The source of the key of the row that an UPDATE replaces.
     """
     if not checks:
         return
@@ -236,11 +244,9 @@ def _check_policies(
     for place, identity in enumerate(ids):
         if identity:
             inner[identity] = Binding(f"{row}[{place}]", True, row, place)
-    for number, expression in () if checks[0].exists else target.generated:
-        if changed is None or number in with_generated(target, changed):
-            value = pipe.module.fresh("generated")
-            function.line(f"{value} = {pipe.code(expression, inner)}")
-            inner[ids[number - 1]] = Binding(value, True)
+    if target.generated and not checks[0].exists:  # Only the writer knows the expressions of the row's partition.
+        generate = pipe.module.bind(partial(row_writer(target).generate, changed=changed), "generate")
+        function.line(f"{generate}({key}, {row}, {function.need('context')})")
     for check in checks:
         violation = partial(dml_errors.policy_violation, target.table.name, check.policy, check.exists, subject)
         with function.block(f"if not ({pipe.test(check.condition, inner)}):"):
@@ -249,10 +255,10 @@ def _check_policies(
 
 def _check_views(pipe: Pipeline, target: logical.WriteTarget, scope: Scope, row: str) -> None:
     """Emit the checks of CHECK OPTION for a row that has been written."""
-    own = {identity: Binding(f"{row}[{at}]", True, row, at) for at, identity in enumerate(target.row_ids) if identity}
     for check in target.view_checks:
         violation = pipe.module.bind(partial(check_option_violation, check.view, target.table), "violation")
-        with pipe.function.block(f"if not ({pipe.test(check.condition, {**scope, **own})}):"):
+        holds = pipe.test(check.condition, _with_written_row(pipe, target, scope, row))
+        with pipe.function.block(f"if not ({holds}):"):
             pipe.function.line(f"raise {violation}({row}, {pipe.function.need('context')})")
 
 
@@ -490,10 +496,10 @@ def _insert_on_conflict(
                     function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
                 with updating.before_row("key", old, new):
                     checks, ids = conflict.updated_policies, node.target.row_ids
-                    _check_policies(pipe, node.target, checks, scope, new, ids, changed=updating.changed)
                     update = module.bind(writer.updater(updating.changed), "update")
                     if node.target.keys:
                         function.line(f"{module.bind(writer, 'writer')}.require_same_leaf(key, {new}, context)")
+                    _check_policies(pipe, node.target, checks, scope, new, ids, changed=updating.changed, key="key")
                     _before_write(pipe, node, "key", new, "updated")
                     function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
                     function.line(f"{written} = {new}")
@@ -554,7 +560,9 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
             write(inner)
 
     def write(inner: Scope) -> None:
-        _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids, changed=changed)
+        _check_policies(
+            pipe, node.target, node.target.policies, scope, new, node.target.row_ids, changed=changed, key=key
+        )
         _before_write(pipe, node, key, new, "updated")
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
         if links:
@@ -814,7 +822,7 @@ class _MergeActions:
             stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
             queued = f"new_key, {old}, {new}"
         with triggers.before_row(key, old, new):
-            _check_policies(pipe, self.target, action.policies, self.scope, new, ids, changed=changed)
+            _check_policies(pipe, self.target, action.policies, self.scope, new, ids, changed=changed, key=key)
             _before_write(pipe, self.node, key, new, "updated or deleted")
             function.line(stored)
             links = _links(pipe, self.target, self.writer, changed, key)

@@ -109,6 +109,11 @@ class PartitionWriter(RowWriter):
         leaf = self.leaf_at(key)
         return leaf.as_parent(leaf.writer.read(transaction, key))
 
+    def generate(self, key: bytes | None, row: Row, context: Context, changed: frozenset[int] | None) -> None:
+        leaf = self.leaf_for(row, context)
+        in_place = leaf.numbers(changed) if key and changed is not None and self.leaf_at(key) is leaf else None
+        leaf.write(row, lambda own: leaf.writer.generate(key, own, context, in_place))
+
     def _prepare(self, row: Row, context: Context) -> None:
         leaf = self.leaf_for(row, context)
         leaf.write(row, lambda own: leaf.writer.prepare(own, context))

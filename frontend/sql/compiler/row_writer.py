@@ -184,6 +184,7 @@ class RowWriter:
         self.insert_many: Callable[..., int] = names["insert_many"]
         self.source = module.source()
         self._updaters: dict[frozenset[int], Callable[..., bytes]] = {}
+        self._generators: dict[frozenset[int] | None, Callable[..., None]] = {}
         self._conflicts: dict[tuple[int, ...], Callable[..., bytes | None]] = {}
         self._entries: dict[int, Callable[..., tuple[bytes, bytes, bool] | None]] = {}
         self._unique_keys: dict[frozenset[int] | None, Callable[..., list[bytes]]] = {}
@@ -233,6 +234,18 @@ class RowWriter:
             _WriterSource(self, module).write_unique_keys(self.checked_keys(changed))
             keys_of = self._unique_keys[changed] = module.execute(f"writer of {self.table.name}")["unique_keys"]
         prefetch_keys(transaction, keys_of(filter(None, rows), context), with_rows=with_rows)
+
+    def generate(self, key: bytes | None, row: Row, context: Context, changed: frozenset[int] | None) -> None:
+        """Compute the generated columns in place, as they will be stored, without checking any constraint.
+
+        An UPDATE passes the old row's key and the attributes that it assigns. An INSERT passes None for both.
+        """
+        found = self._generators.get(changed)
+        if found is None:
+            module = Module(plain=True)
+            _WriterSource(self, module).write_generate(changed)
+            found = self._generators[changed] = module.execute(f"writer of {self.table.name}")["generate"]
+        found(row, context)
 
     def updater(self, changed: frozenset[int]) -> Callable[..., bytes]:
         """Return the update function for statements that assign the attributes `changed`.
@@ -464,14 +477,22 @@ class _WriterSource:
             return with_generated(self.target, changed)
         return frozenset([column.number for column in self.table.columns if not column.dropped])
 
+    def _generate(self, function: Function, row: str, changed: frozenset[int] | None) -> None:
+        for number, expression in self.target.generated:
+            if changed is None or number in with_generated(self.target, changed):
+                code = self._expressions(function).code(expression, self._scope(row, False))
+                function.line(f"{row}[{number - 1}] = {code}")
+
+    def write_generate(self, changed: frozenset[int] | None) -> None:
+        function = self._function("generate", ["row", "context"])
+        self._generate(function, "row", changed)
+        function.finish("None")
+
     def _prepare(self, function: Function, row: str, changed: frozenset[int] | None) -> None:
         """Emit generated columns and the NOT NULL and CHECK tests. `changed` is None for a new row."""
         expressions = self._expressions(function)
-        loose = self._scope(row, False)
         touched = self._touched(changed or frozenset())
-        for number, expression in self.target.generated:
-            if changed is None or number in with_generated(self.target, changed):
-                function.line(f"{row}[{number - 1}] = {expressions.code(expression, loose)}")
+        self._generate(function, row, changed)
         for column in self.table.columns:
             # An array or row can refer to one value many times, and is expanded only when it is encoded.
             if not column.dropped and is_container(column.type) and (changed is None or column.number in touched):
@@ -723,9 +744,7 @@ class _WriterSource:
             with function.block("try:"):
                 if self.target.generated:
                     function.line("row = [*row]")
-                for number, expression in self.target.generated:
-                    code = self._expressions(function).code(expression, self._scope("row", False))
-                    function.line(f"row[{number - 1}] = {code}")
+                self._generate(function, "row", None)
                 for number in sorted({*self.target.not_null, *self.table.row_key}):
                     function.line(f"if row[{number - 1}] is None: continue")
                 if None in checked:

@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from frontend.builtin.keywords import KEYWORDS, PLAIN_IDENTIFIER, quote_identifier, quote_literal
+from frontend.builtin.keywords import KEYWORDS, PLAIN_IDENTIFIER, quote_identifier, quote_string
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression, Select, TypeName
-
-
-def _string(text: str) -> str:
-    """Quote a string constant without an E prefix, as PostgreSQL does with standard_conforming_strings."""
-    escaped = text.replace("'", "''")
-    return f"'{escaped}'"
 
 
 def qualified(names: list[str]) -> str:
@@ -284,7 +278,7 @@ class ExpressionDeparser:
         return f"{text}::{name}"
 
     def _typed_literal(self, node: ast.Cast, constant: ast.Constant) -> str:
-        value = _string(constant.value)
+        value = quote_string(constant.value)
         name = node.type
         if name.names == ["pg_catalog", "interval"] and name.interval_fields:
             precision = f"({self._list(name.modifiers)})" if name.modifiers else ""
@@ -392,7 +386,7 @@ class ExpressionDeparser:
         closed = [self._operand(argument) for argument in arguments]
         if node.syntax == "extract":
             field = arguments[0]
-            name = quote_literal(field.value) if isinstance(field, ast.Constant) else text[0]
+            name = quote_string(field.value) if isinstance(field, ast.Constant) else text[0]
             if isinstance(field, ast.Constant) and PLAIN_IDENTIFIER.match(field.value) and field.value not in KEYWORDS:
                 name = field.value
             return f"EXTRACT({name} FROM {text[1]})"
@@ -480,7 +474,7 @@ class ExpressionDeparser:
 
     def _constant(self, node: ast.Constant) -> str:
         if node.kind == "string":
-            return _string(node.value)
+            return quote_string(node.value)
         if node.kind == "bit":
             return f"{node.value[0].upper()}'{node.value[1:]}'"
         if node.kind == "null":

@@ -15,7 +15,7 @@ checks this for the whole statement corpus.
 
 from __future__ import annotations
 
-from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.errors import SqlError
 from frontend.sql.deparse.expressions import PARENTHESISED_SYNTAX, ExpressionDeparser, qualified
 from frontend.sql.parser import ast
@@ -53,7 +53,7 @@ def _option(option: ast.Option) -> str:
     if option.value is None:
         return name
     value = option.value if isinstance(option.value, str) else ", ".join(option.value)
-    return f"{name}={quote_literal(value)}"
+    return f"{name}={quote_string(value)}"
 
 
 _CALLS = (ast.FunctionCall, ast.Coalesce, ast.NullIf, ast.MinMax, ast.SqlValue)

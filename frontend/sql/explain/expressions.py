@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical, walk
@@ -264,7 +264,7 @@ class ExpressionFormatter:
         text = type_by_oid(kind).output(value, self._context)
         if kind == oids.NUMERIC and text[0].isdigit() and "." in text:
             return text
-        return quote_literal(text) + ("" if kind == oids.UNKNOWN else f"::{self._type(kind)}")
+        return quote_string(text) + ("" if kind == oids.UNKNOWN else f"::{self._type(kind)}")
 
     def _type(self, oid: int) -> str:
         if oid in pg_type_rows():

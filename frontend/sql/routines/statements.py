@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any
 
-from frontend.builtin.keywords import quote_literal
+from frontend.builtin.keywords import quote_string
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import check_element_count
 from frontend.settings.settings import parse_boolean
@@ -230,7 +230,7 @@ def require_one_row(result: Result, is_strict: bool, is_dynamic: bool, detail: s
 def shown_parameters(context: Context, columns: Sequence[logical.Column], values: Values) -> str | None:
     """Return the detail that #print_strict_params adds to an error."""
     shown = [
-        f"{column.name} = {'NULL' if value is None else quote_literal(output_text(value, column.type, context))}"
+        f"{column.name} = {'NULL' if value is None else quote_string(output_text(value, column.type, context))}"
         for column, value in zip(columns, values, strict=True)
     ]
     return f"parameters: {', '.join(shown)}" if shown else None

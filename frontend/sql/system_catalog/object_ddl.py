@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.lookup import functions_named
 from frontend.sql.deparse.statements import deparse_expression, is_call
 from frontend.sql.deparse.stored_text import current_text, parsed_expression, private_tree
@@ -145,7 +145,7 @@ def shortened(context: Context, text: str) -> str:
 
     def shortened(match: re.Match[str]) -> str:
         if match[0] in made:
-            return quote_literal(text_search.written_name(context, made[match[0]])) + match[3]
+            return quote_string(text_search.written_name(context, made[match[0]])) + match[3]
         if match[3] != "::regclass":
             return match[0]
         parts = _NAME_PART.findall(match[2].replace("''", "'"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.lookup import function_by_oid, proc_of, written_name
 from frontend.builtin.procs import Proc, operator_named
 from frontend.builtin.registry import scalar
@@ -132,7 +132,7 @@ def pg_get_functiondef(context: Context, oid: int) -> str | None:
         lines += [f" LANGUAGE {routine.language}", "".join(flags)]
         for setting, value in routine.settings:
             values = split_identifiers(value) or [""] if setting == "search_path" else [value]
-            lines.append(f" SET {quote_identifier(setting)} TO {', '.join(map(quote_literal, values))}")
+            lines.append(f" SET {quote_identifier(setting)} TO {', '.join(map(quote_string, values))}")
     quote = f"${kind}"
     while quote in proc.source:
         quote += "x"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import chain
 
-from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.procs import procs_by_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -50,7 +50,7 @@ def _pg_ts_template(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_ts_dict")
 def _pg_ts_dict(context: Context) -> Iterator[Row]:
     for item in _all(context, TextSearchDictionary):
-        options = [f"{quote_identifier(name)} = {quote_literal(value)}" for name, value in item.options.items()]
+        options = [f"{quote_identifier(name)} = {quote_string(value)}" for name, value in item.options.items()]
         yield (item.oid, item.name, item.schema, item.owner, TEMPLATES[item.template], ", ".join(options) or None)
 
 

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import random
 
-from tests.compat.random_security import hidden_rows, old_snapshots, planted_code, renames
+from tests.compat.random_security import hidden_rows, old_snapshots, planted_code, renames, written_rows
 from tests.compat.random_security.sessions import Pair
 
-KINDS = {module.__name__.rpartition(".")[2]: module for module in (hidden_rows, old_snapshots, planted_code, renames)}
+_MODULES = hidden_rows, old_snapshots, planted_code, renames, written_rows
+KINDS = {module.__name__.rpartition(".")[2]: module for module in _MODULES}
 
 
 def run(kind: str, seed: int, boreal_dsn: str, oracle_dsn: str) -> list[str]:

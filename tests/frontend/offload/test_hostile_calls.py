@@ -175,6 +175,23 @@ def test_the_search_for_an_escaped_quote_is_bounded(node: WatchedNode) -> None:
     assert getattr(running.exception(), "sqlstate", None) == "22P06"
 
 
+@pytest.mark.parametrize(
+    ("kind", "start", "sqlstate"), [("database", "IDENTIFY_SYSTEM", b"54000"), ("on", "", b"0A000")]
+)
+def test_replication_commands_are_bounded(node: WatchedNode, kind: str, start: str, sqlstate: bytes) -> None:
+    with node.server.connect(replication=kind) as session:
+        result = session.pgconn.exec_(f"{start} {',' * 1_000_000}".encode())
+    assert result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) == sqlstate
+
+
+def test_the_list_of_publications_is_bounded(node: WatchedNode) -> None:
+    options = "'proto_version', '1', 'publication_names', repeat('p,', 500000) || 'p'"
+    with node.server.connect() as session:
+        session.execute("SELECT pg_create_logical_replication_slot('listed', 'pgoutput', true)")
+        with pytest.raises(psycopg.errors.ProgramLimitExceeded):
+            session.execute(f"SELECT pg_logical_slot_peek_binary_changes('listed', NULL, NULL, {options})")
+
+
 def test_collation_rules_are_compiled_in_a_worker(node: WatchedNode) -> None:
     create = "CREATE COLLATION ruled (provider = icu, locale = 'und', rules = '{}')"
     assert node.run(create.format("&a<" + "Å" * 9), 150) == "57014"

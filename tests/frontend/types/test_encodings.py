@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from frontend.errors import SqlError
-from frontend.types.encodings import ENCODINGS, Encoding, decode, encode
+from frontend.types.encodings import ENCODINGS, Encoding, Recoder, decode, encode
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -31,6 +31,7 @@ def test_every_character(oracle: Oracle, encoding: Encoding) -> None:
     characters = [chr(number) for number in range(1, 0x10000) if not 0xD800 <= number < 0xE000]
     known = "".join([character for character in characters if _encoded(character, encoding) is not None])
     data = encode(known, encoding)
+    assert {ord(each) for each in known[127:] if encode(each, encoding)[0] < 0x80} == {*Recoder(encoding).to_ascii}
     others = [character for character in characters if character not in known]
     refused = random.Random(1).sample(others, min(len(others), 40))
     with psycopg.connect(oracle.dsn, autocommit=True) as connection:
@@ -42,6 +43,31 @@ def test_every_character(oracle: Oracle, encoding: Encoding) -> None:
         for character in refused:
             with pytest.raises(psycopg.DataError):
                 connection.execute("SELECT convert_to(%s, %s)", (character, encoding.name))
+
+
+@pytest.mark.parametrize("options", ["HEADER", "DELIMITER '~'", "FORMAT csv", "FORMAT csv, QUOTE '~', HEADER"])
+def test_copy_escapes_characters_that_become_ascii(oracle: Oracle, boreal: Server, options: str) -> None:
+    """Otherwise a row could end the data of a dump, and the next row would run as SQL."""
+    sql = f"""COPY (SELECT unnest('{{¥.,a‾b,表,NULL,""}}'::text[]) AS "¥‾") TO STDOUT (ENCODING 'sjis', {options})"""
+
+    def copied(dsn: str) -> bytes:
+        with psycopg.connect(dsn) as connection, connection.cursor().copy(sql.encode()) as copy:
+            return b"".join(copy)
+
+    assert copied(boreal.dsn) == copied(oracle.dsn)
+
+
+def test_printed_definitions_have_no_escape_strings(boreal: Server) -> None:
+    """In SJIS, a yen sign in one would escape the following quote."""
+    with boreal.connect() as connection, connection.transaction(force_rollback=True):
+        connection.execute(r"""
+            CREATE TABLE "\¥'" (a serial, b text DEFAULT $$\¥'$$, c int DEFAULT extract($$\¥'$$ FROM now()));
+            CREATE VIEW yen AS SELECT extract($$\¥'$$ FROM now()), $$\¥'$$ AS b, $$"\¥'"$$::regclass;
+            CREATE FUNCTION yen(text = $$\¥'$$) RETURNS text SET application_name = $$\¥'$$ RETURN $$\¥'$$""")
+        printed = connection.execute(r"""
+            SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = $$"\¥'"$$::regclass
+            UNION ALL VALUES (pg_get_viewdef('yen')), (pg_get_functiondef('yen'::regproc))""").fetchall()
+    assert ["¥" in text and "E'" not in text for (text,) in printed] == [True] * 5, printed
 
 
 TEXTS = {
