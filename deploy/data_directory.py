@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from journal import system
 from journal.errors import BorealError
 
 LOCK_NAME = "lock"
@@ -114,7 +115,7 @@ def holder(directory: Path) -> int | None:
                 return int(text) if text.isdecimal() else None
             return None
     except OSError as error:
-        if error.errno in (errno.ENOENT, errno.ENOKEY):  # no node runs in an encrypted directory that is locked
+        if error.errno in (errno.ENOENT, *system.NO_KEY):  # no node runs in an encrypted directory that is locked
             return None
         raise
 

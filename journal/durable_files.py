@@ -6,6 +6,8 @@ import os
 import tempfile
 from pathlib import Path
 
+from journal import system
+
 
 def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
     """Replace a file, so that readers and a crash find either its old or its new content. Raise OSError on failure.
@@ -21,13 +23,13 @@ def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
                 os.fchown(descriptor, owner.st_uid, owner.st_gid)
             file.write(content)
             file.flush()
-            os.fsync(descriptor)
+            system.fsync(descriptor)
         os.replace(temporary, path)
     except BaseException:
         os.unlink(temporary)
         raise
     directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(directory)
+        system.fsync(directory)
     finally:
         os.close(directory)

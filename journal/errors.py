@@ -4,6 +4,7 @@
       ├─ NodeFatal             deterministic = False  the node must stop: disk failure or a violated invariant
       │    ├─ CorruptData      a CRC, hash chain or format check failed
       │    └─ MemberRemoved    the node is no longer a member of its cluster
+      ├─ LinuxOnly                                    a feature is not available on this operating system
       └─ frontend.errors.SqlError                     an error reported to a client
 
 There is no third category: any error that is not a deterministic result stops the node.
@@ -40,3 +41,10 @@ class CorruptData(NodeFatal):
     """A file does not contain what was written. The message gives the file, the offset and the failed check."""
 
     sqlstate = "XX001"
+
+
+class LinuxOnly(BorealError):
+    """A command or a setting is available only on Linux."""
+
+    sqlstate = "0A000"
+    next_step = "Run Boreal in a Linux container or virtual machine."

@@ -25,6 +25,7 @@ from pathlib import Path
 
 from rocksdict import Checkpoint
 
+from journal import system
 from journal.errors import NodeFatal
 from journal.event import Event
 from storage.comparison import contents
@@ -169,7 +170,7 @@ def copy_durably(source: Path, target: Path) -> None:
     for file in sorted(source.iterdir()):
         shutil.copyfile(file, target / file.name)
         with (target / file.name).open("rb") as copied:
-            os.fsync(copied.fileno())
+            system.fsync(copied.fileno())
     fsync_directory(target)
 
 
@@ -177,6 +178,6 @@ def fsync_directory(path: Path) -> None:
     """Make the directory's entries durable with fsync."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        system.fsync(descriptor)
     finally:
         os.close(descriptor)

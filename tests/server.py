@@ -1,7 +1,8 @@
 """A real Boreal process that tests can start, kill, restart and verify, and a cluster of such processes by role.
 
 With `SCALE_OUT=1` in the environment, every `Server` that is not given `roles` or `members` is a stateless gateway over
-its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`).
+its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `PORTABLE=1`, every
+`Server` runs on the portable operating system layer (`tests.portable`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import psycopg
 
 from loadtest.target import foreign_environment, free_port
 from tests.fork_server import ForkedProcess
+from tests.portable import PORTABLE
 from tests.stopwatch import stopwatch
 
 CHECKOUT = Path(__file__).parent.parent
@@ -139,9 +141,10 @@ class Server:
         self, arguments: list[str], variables: dict[str, str], stderr: IO[bytes]
     ) -> subprocess.Popen[bytes] | ForkedProcess:
         """Start `python -m` with these arguments and additional environment variables, and a pipe for its output."""
-        environment = {**foreign_environment(), **variables}
+        portable = PORTABLE if os.environ.get("PORTABLE") else {}
+        environment = {**foreign_environment(), **portable, **variables}
         is_usual = (self.checkout, self.python, self.descriptors_max) == (CHECKOUT, sys.executable, 0)
-        if self.may_fork and is_usual and not self.environment:
+        if self.may_fork and is_usual and not self.environment and not portable:
             has_sql = "start" in arguments and "frontend" in self.settings.get("roles", "frontend")
             return ForkedProcess(arguments, environment, stderr, has_sql=has_sql)
         return subprocess.Popen(

@@ -19,13 +19,13 @@ class Part(NamedTuple):
         paths: Folders, files or tests. Those that another part names more exactly are left to that part.
         workers: The number of pytest-xdist workers; 0 for tests that need the whole machine.
         share: "2/3" keeps the second of every three tests.
-        through_gateways: Run with `SCALE_OUT=1` instead of `TEST_SOAK=1`.
+        variable: The environment variable that is set to 1; see `tests.soak` and `tests.server`.
     """
 
     paths: tuple[str, ...]
     workers: int = 2
     share: str = ""
-    through_gateways: bool = False
+    variable: str = "TEST_SOAK"
 
 
 def _shares(name: str, count: int, part: Part) -> dict[str, Part]:
@@ -55,8 +55,9 @@ PARTS = {
     "simulation": Part(("tests/simulation",)),
     **_shares("journal-seeds", 5, Part(("tests/simulation/test_simulation.py::test_seeds",))),
     "scale-out-seeds": Part(("tests/simulation/test_scale_out.py",)),
-    "gateways-compat": Part(("tests/compat", "tests/metamorphic"), through_gateways=True),
-    "gateways-frontend": Part(("tests/frontend",), through_gateways=True),
+    "gateways-compat": Part(("tests/compat", "tests/metamorphic"), variable="SCALE_OUT"),
+    "gateways-frontend": Part(("tests/frontend",), variable="SCALE_OUT"),
+    "portable": Part(("tests/compat",), variable="PORTABLE"),
     "hosts-deploy": Part(_files("hosts", "deploy"), 0),
     "hosts": Part(("tests/hosts",), 0),
 }
@@ -64,14 +65,14 @@ PARTS = {
 
 def run(part: Part) -> bool:
     """Run a part's tests, and return whether they have passed."""
-    named = {path for each in PARTS.values() if each.through_gateways == part.through_gateways for path in each.paths}
+    named = {path for each in PARTS.values() if each.variable == part.variable for path in each.paths}
     inside = tuple([path + separator for path in part.paths for separator in ("/", "::")])
     others = [
         f"--{'deselect' if '::' in path else 'ignore'}={path}" for path in sorted(named) if path.startswith(inside)
     ]
     command = [sys.executable, "-m", "pytest", f"-n{part.workers}", "--dist=loadgroup", "-rfEs", *others, *part.paths]
     command += ["--instafail", "--timeout=900"]  # The default timeout suits the small sizes of `make test`.
-    variables = {"SCALE_OUT" if part.through_gateways else "TEST_SOAK": "1", "SOAK_SHARE": part.share}
+    variables = {part.variable: "1", "SOAK_SHARE": part.share}
     return not subprocess.run(command, env={**os.environ, **variables}, check=False).returncode
 
 

@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from journal import system
 from journal.configuration import Peer
 from journal.errors import BorealError
 
@@ -279,16 +280,6 @@ class Control:
 
 
 @contextmanager
-def service_socket(service_directory: Path) -> Iterator[str]:
-    """Yield a path of the socket of `boreal serve` that fits in a socket address, however long the directory's is."""
-    descriptor = os.open(service_directory, os.O_PATH)
-    try:
-        yield f"/proc/self/fd/{descriptor}/{SERVICE_SOCKET_NAME}"
-    finally:
-        os.close(descriptor)
-
-
-@contextmanager
 def keep_awake(directory: Path) -> Iterator[None]:
     """Wake the cluster whose data directory is SERVICE/clusters/ID/data, and keep it running until the context exits.
 
@@ -300,8 +291,8 @@ def keep_awake(directory: Path) -> Iterator[None]:
     cluster = Path(os.path.realpath(directory)).parent
     service = cluster.parent.parent
     with socket.socket(socket.AF_UNIX) as connection:
-        if cluster.parent.name == "clusters" and (service / SERVICE_SOCKET_NAME).exists():
-            with service_socket(service) as path:
+        if system.IS_LINUX and cluster.parent.name == "clusters" and (service / SERVICE_SOCKET_NAME).exists():
+            with system.short_path(service / SERVICE_SOCKET_NAME) as path:
                 is_running = not connection.connect_ex(path)
             if is_running:
                 connection.settimeout(CHECKPOINT_SECONDS_MAX)

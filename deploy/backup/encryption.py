@@ -14,7 +14,6 @@ from __future__ import annotations
 import io
 import os
 import re
-import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -23,6 +22,7 @@ from typing import Any, BinaryIO
 
 from deploy.backup.target import BackupError, Item, Target
 from deploy.keys import kms
+from journal.system import anonymous_file
 
 SUFFIX = ".age"
 KEYS = "keys"
@@ -87,13 +87,6 @@ def read_identities(file: Path | None) -> list[Any]:
     except (OSError, ValueError, age.IdentityError) as error:
         reason = f": {error}" if isinstance(error, OSError) else "; name the file that `boreal backup key` wrote"
         raise BackupError(f"{file} does not contain an age or SSH secret key{reason}") from error
-
-
-@contextmanager
-def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
-    """Create a temporary file without a directory entry, so that a killed process leaves nothing behind."""
-    with tempfile.TemporaryFile(dir=folder) as file:
-        yield Path(f"/proc/self/fd/{file.fileno()}")
 
 
 class _ChunkReader:

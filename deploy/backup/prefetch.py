@@ -14,9 +14,10 @@ from pathlib import Path
 import msgspec
 
 from deploy.backup.create import CHUNK_BYTES, Manifest, manifest_of
-from deploy.backup.encryption import EncryptingTarget, anonymous_file
+from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.listing import Base
 from journal.errors import CorruptData
+from journal.system import anonymous_file
 
 AHEAD_MAX = 3
 

@@ -15,6 +15,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from journal import system
 from journal.errors import BorealError
 from storage.base_snapshot import fsync_directory
 
@@ -117,7 +118,7 @@ class DirectoryTarget:
                 unfinished.touch(0o600)
                 shutil.copyfile(file, unfinished)
                 with unfinished.open("rb") as copied:
-                    os.fsync(copied.fileno())
+                    system.fsync(copied.fileno())
                 unfinished.rename(target)
             finally:
                 unfinished.unlink(missing_ok=True)

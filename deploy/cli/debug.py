@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from deploy.cli.errors import describe
+from journal.system import require_linux
 
 if TYPE_CHECKING:
     from deploy.config import Config
@@ -68,6 +69,7 @@ def bundle(
     Run this on the node's host, as root or as the user that runs the node. It also works if the node has stopped or
     hangs. Parts that cannot be collected are skipped and listed.
     """
+    require_linux("`boreal debug bundle`")
     from deploy.debug.bundle import summary, take, write
     from deploy.debug.collectors import Subject
 

@@ -30,6 +30,7 @@ import click
 import msgspec
 
 from deploy import VERSION
+from journal import system
 from journal.errors import BorealError, CorruptData, NodeFatal
 
 _RUNNING_HINT = (
@@ -47,7 +48,7 @@ _ERRNO_HINTS = {
     (errno.ENOSPC, errno.EDQUOT, errno.EFBIG): "Free some disk space, or choose a path on another disk.",
     (errno.EMFILE, errno.ENFILE): "Raise the limit on open files (ulimit -n).",
     (errno.ENOMEM,): "Free some memory and try again.",
-    (errno.ENOKEY,): "The directory is encrypted and locked. Start its node, or run `boreal key unlock --data DIR`.",
+    system.NO_KEY: "The directory is encrypted and locked. Start its node, or run `boreal key unlock --data DIR`.",
     (errno.EIO,): "Check the disk and the kernel log (dmesg).",
     (errno.EADDRINUSE,): (
         "Stop the program that uses the port (`ss -ltnp` names it), or choose other ports with --pg-port and "
@@ -265,7 +266,6 @@ def report_errors(command: click.Command) -> None:
     if isinstance(command, click.Group):
         for child in command.commands.values():
             report_errors(child)
-        return
     run = command.callback
     assert run is not None
 

@@ -13,6 +13,7 @@ import click
 
 from deploy.cli.backup import key_option, restore_point_option
 from deploy.cli.errors import CommandError
+from journal.system import require_linux
 
 if TYPE_CHECKING:
     from deploy.hosts.nodes import Nodes
@@ -35,6 +36,7 @@ def hosts() -> None:
 
     The hosts are described in one inventory file (see docs/guides/deploy.md).
     """
+    require_linux("`boreal hosts`")
 
 
 @contextmanager

@@ -9,6 +9,7 @@ import click
 from deploy.backup.status_file import read_record
 from deploy.cli.backup import open_backup
 from deploy.cli.errors import CommandError
+from journal.system import require_linux
 
 _data = click.option(
     "--data",
@@ -23,6 +24,7 @@ _data = click.option(
 @click.group()
 def key() -> None:
     """Manage the encryption of a data directory (see docs/guides/encryption.md)."""
+    require_linux("`boreal key`")
 
 
 @key.command()

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from deploy.config import load_settings
+from journal.system import require_linux
 
 
 @click.command()
@@ -38,6 +39,7 @@ def serve(config_file: Path | None, **flags: Any) -> None:
 
     Exit status: 0 if stopped on request; 1 if the service could not start.
     """
+    require_linux("`boreal serve`")
     from deploy.service.settings import ServiceSettings
 
     settings = load_settings(ServiceSettings, config_file, os.environ, flags)

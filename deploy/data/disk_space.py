@@ -13,12 +13,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import shutil
 import time
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
+
+from journal import system
 
 logger = logging.getLogger(__name__)
 
@@ -150,4 +151,4 @@ class DiskSpace:
     def _grow_ballast(self, size: int) -> None:
         # Without the file the node only lacks a safeguard, and the next check tries again.
         with contextlib.suppress(OSError), self._ballast.open("ab") as file:
-            os.posix_fallocate(file.fileno(), 0, size)
+            system.allocate(file.fileno(), size)

@@ -17,6 +17,7 @@ from pathlib import Path
 from deploy.data_directory import holder, lock
 from deploy.keys import fscrypt, kms
 from deploy.keys.kms import EncryptionError
+from journal.system import require_linux
 
 logger = logging.getLogger(__name__)
 
@@ -37,6 +38,7 @@ def kms_key_of(directory: Path) -> str:
 
 def require_support(directory: Path) -> None:
     """Raise EncryptionError unless the file system can encrypt this directory, or new ones in it, with a new key."""
+    require_linux("encryption with a KMS key")
     try:
         is_taken = fscrypt.key_identifier(directory) is not None
     except OSError as error:
@@ -196,5 +198,6 @@ def _overwrite_free_blocks(directory: Path) -> bool:
 
 def forbid_core_dumps() -> None:
     """Keep the memory of this process and its children out of core dumps."""
+    require_linux("encryption with a KMS key")
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     Path("/proc/self/coredump_filter").write_text("0")  # the limit does not apply to dumps that go to a program

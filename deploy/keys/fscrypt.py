@@ -66,6 +66,8 @@ def key_identifier(directory: Path) -> bytes | None:
 
 def read_wrapped_key(directory: Path) -> bytes | None:
     """Return what `write_wrapped_key` stored, or None unless Boreal has encrypted the directory."""
+    if not hasattr(os, "getxattr"):  # every node asks, also on systems other than Linux
+        return None
     try:
         content = os.getxattr(directory, ATTRIBUTE)
         return content if key_identifier(directory) else None  # `cp -a` gives the attribute to a plain copy

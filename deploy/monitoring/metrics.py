@@ -34,6 +34,7 @@ from frontend.session.state.client import clients_of
 from frontend.transaction.dpu import Dpus
 from frontend.wire.codec.messages import errors_sent
 from journal.histogram import Histogram
+from journal.system import resident_bytes
 from storage import waiting
 
 if TYPE_CHECKING:
@@ -135,14 +136,6 @@ class Metric(NamedTuple):
         """Return the names of the metric's time series in Prometheus."""
         endings = {"gauge": ("",), "counter": ("_total",), "histogram": ("_bucket", "_sum", "_count")}
         return tuple(self.name + ending for ending in endings[self.kind])
-
-
-def resident_bytes() -> int:
-    """Return the resident memory of this process, or its peak value if /proc is unavailable."""
-    try:
-        return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
-    except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
 def transactions_open(gateway: Gateway) -> int:

@@ -16,13 +16,6 @@ _UNLIMITED = 1 << 20
 """The value used when the limit is "unlimited"."""
 
 
-def raise_limit() -> None:
-    """Raise the soft limit on open files to the hard limit (`ulimit -Hn`, LimitNOFILE=)."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-
-
 def descriptor_limit() -> int:
     """Return the number of file descriptors that this process may open."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

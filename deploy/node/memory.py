@@ -9,19 +9,16 @@ copies, then collects garbage, and then ends the statements and sessions that ho
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import gc
 import logging
 import os
-import re
 import time
 from collections.abc import Callable, Iterator
-from functools import cache
-from pathlib import Path
 
 import msgspec
 
 from deploy.config import Config, ConfigError
+from journal.system import anonymous_bytes, host_memory_bytes, malloc_trim, own_memory_gauge, private_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -40,8 +37,6 @@ COLLECTION_SECONDS_MIN = 60.0
 COLLECTION_PAUSE_FACTOR = 1000
 """The time between two routine garbage collections, as a multiple of the CPU time that the last one took."""
 REPORTED_SECONDS = 600.0
-
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 Relieve = Callable[[int, dict[int, int]], int]
 """Given the excess and each forked worker's bytes by process ID, ends work and returns the number of ended items."""
@@ -72,45 +67,6 @@ def with_memory_shares(config: Config) -> Config:
     return config
 
 
-def host_memory_bytes(root: Path = Path("/")) -> int:
-    """Return the host's memory, or the limit of this process's control group (version 2) if that is lower."""
-    limits = [_PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")]
-    if found := re.search(r"^0::/(.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
-        for group in (Path(found[1]), *Path(found[1]).parents):
-            text = _read(root / "sys/fs/cgroup" / group / "memory.max").strip()
-            limits += [int(text)] if text.isdigit() else []
-    return min(limits)
-
-
-def anonymous_bytes(pid: int) -> int:
-    """Return a process's resident memory without mapped files, which the kernel can drop. 0 if it has exited."""
-    return _anonymous_bytes_in(_read(Path(f"/proc/{pid}/statm")))
-
-
-def _anonymous_bytes_in(statm: str) -> int:
-    fields = statm.split()
-    return (int(fields[1]) - int(fields[2])) * _PAGE_BYTES if fields else 0
-
-
-@cache
-def _own_statm(pid: int) -> int:
-    """Return a descriptor that stays open, so that the process can measure itself when none is free."""
-    return os.open(f"/proc/{pid}/statm", os.O_RDONLY)
-
-
-def private_bytes(pid: int) -> int:
-    """Return the memory that a process shares with no other, or 0 if it has exited. This takes 1 ms per 100 MB."""
-    found = re.search(r"Private_Dirty: +(\d+) kB", _read(Path(f"/proc/{pid}/smaps_rollup")))
-    return int(found[1]) << 10 if found else 0
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text()
-    except OSError:  # The process has exited, the kernel has no such file, or no descriptor is free just now.
-        return ""
-
-
 class MemoryGuard:
     """Keeps the memory of the node and its forked workers within `limit_bytes`.
 
@@ -127,7 +83,7 @@ class MemoryGuard:
         self.cache_ids: Callable[[], list[int]] = list
         self.shed: Callable[[], bool] = bool
         self.ended_count = 0
-        self._statm = _own_statm(os.getpid())
+        self._own_bytes = own_memory_gauge()
         self._tolerated_bytes = limit_bytes
         self._exceeded_at = self._collected_at = -REPORTED_SECONDS
         self._collection_seconds = 0.0
@@ -139,7 +95,7 @@ class MemoryGuard:
 
     def free_bytes(self) -> int:
         """Return the limit less the memory of the node's own process. This takes a few microseconds."""
-        return self.limit_bytes - _anonymous_bytes_in(os.pread(self._statm, 256, 0).decode())
+        return self.limit_bytes - self._own_bytes()
 
     def problems(self) -> Iterator[str]:
         """Yield a message for the operator if the limit was exceeded recently."""
@@ -196,6 +152,6 @@ class MemoryGuard:
         """Free unreachable objects, and return free memory to the kernel."""
         began = time.thread_time()
         gc.collect()
-        if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # only glibc has it
-            trim(0)
+        if malloc_trim is not None:
+            malloc_trim(0)
         self._collected_at, self._collection_seconds = time.monotonic(), time.thread_time() - began

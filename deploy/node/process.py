@@ -16,15 +16,16 @@ from deploy import logs
 from deploy.config import Config, ConfigError
 from deploy.debug import stacks
 from deploy.keys.fscrypt import read_wrapped_key
+from journal import system
 from storage import optimizations
 
 
 def prepare_process(config: Config, **process: object) -> None:
     """Set up this process to run a node. Log records have the fields of `process`."""
+    if config.fork_gateways:
+        system.require_linux("fork_gateways")
     gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
-    from deploy.node.file_limits import raise_limit
-
-    raise_limit()
+    system.raise_file_limit()
     os.umask(0o077)
     logs.configure(config.log_level, config.log_format, audits=config.audit_log, **process)
     optimizations.turn_off(config.optimizations_off)

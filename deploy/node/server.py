@@ -78,6 +78,7 @@ from journal.environment import Environment, FixedClockError
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica
+from journal.system import resident_bytes
 from storage.view import StorageView
 
 if TYPE_CHECKING:
@@ -387,7 +388,6 @@ class Node:
 
     def status(self) -> NodeStatus:
         """Return the status of this node, without the ranges."""
-        from deploy.monitoring.metrics import resident_bytes  # imported on first use
 
         config, gateway = self.config, self.gateway
         backup = read_record(self._context.directory)

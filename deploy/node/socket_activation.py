@@ -19,10 +19,10 @@ from pathlib import Path
 
 from deploy.config import Config, ConfigError
 from frontend.wire.listener import Listener
+from journal.system import SOCKET_PATH_BYTES_MAX
 
 logger = logging.getLogger(__name__)
 
-SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
 _FIRST = 3
 """File descriptor of the first socket passed by systemd (SD_LISTEN_FDS_START)."""
 IDLE_CHECKS = 4

@@ -2,8 +2,7 @@
 
 The event loop's timers count whole milliseconds from a time read at the start of the iteration. That is fine for
 timeouts, but a simulated network delay of 6 ms must not become 7. On Linux this module uses a timerfd, which the loop
-watches like any other descriptor; elsewhere it falls back to the loop's timers. (`os.timerfd_create` requires Python
-3.13.)
+watches like any other descriptor; elsewhere it falls back to the loop's timers.
 
 Waking a sleeping CPU takes 0.1 ms or more. The timer is therefore set early by the recent wake-up latency, and the
 remainder, about 50 µs, is spent busy-waiting.
@@ -12,24 +11,13 @@ remainder, about 50 µs, is spent busy-waiting.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
-import platform
 import time
 from collections.abc import Callable
 
-_CLOCK_MONOTONIC = 1
-_FLAGS = os.O_CLOEXEC | os.O_NONBLOCK
-_ABSOLUTE = 1
+from journal import system
+
 _EARLY_SECONDS_MAX = 0.0003
-
-
-class _Timespec(ctypes.Structure):
-    _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
-
-
-class _Setting(ctypes.Structure):
-    _fields_ = (("interval", _Timespec), ("first", _Timespec))
 
 
 class ExactTimer:
@@ -44,20 +32,15 @@ class ExactTimer:
         self._handle: asyncio.TimerHandle | None = None
         self._descriptor = -1
         self._deadline = self._set_for = self._early = 0.0
-        if platform.system() != "Linux":
-            return
-        self._library = ctypes.CDLL(None, use_errno=True)
-        self._descriptor = self._library.timerfd_create(_CLOCK_MONOTONIC, _FLAGS)
-        if self._descriptor < 0:
-            raise OSError(ctypes.get_errno(), "timerfd_create")
-        loop.add_reader(self._descriptor, self._due)
+        if system.IS_LINUX:
+            self._descriptor = system.open_timer()
+            loop.add_reader(self._descriptor, self._due)
 
     def set(self, deadline: float) -> None:
         """Schedule the callback for `deadline`, replacing any previous deadline."""
         if self._descriptor >= 0:
             self._deadline, self._set_for = deadline, deadline - self._early
-            nanoseconds = max(1, round(self._set_for * 1e9))
-            self._arm(_Timespec(*divmod(nanoseconds, 1_000_000_000)))
+            system.set_timer(self._descriptor, max(1, round(self._set_for * 1e9)))
             return
         self.clear()
         # Add a millisecond, so that the loop's rounding never makes the callback early.
@@ -66,7 +49,7 @@ class ExactTimer:
     def clear(self) -> None:
         """Cancel the pending callback."""
         if self._descriptor >= 0:
-            self._arm(_Timespec(0, 0))
+            system.set_timer(self._descriptor, 0)
         elif self._handle is not None:
             self._handle.cancel()
 
@@ -78,11 +61,6 @@ class ExactTimer:
             self._descriptor = -1
         elif self._handle is not None:
             self._handle.cancel()
-
-    def _arm(self, first: _Timespec) -> None:
-        setting = _Setting(_Timespec(0, 0), first)
-        if self._library.timerfd_settime(self._descriptor, _ABSOLUTE, ctypes.byref(setting), None) < 0:
-            raise OSError(ctypes.get_errno(), "timerfd_settime")
 
     def _due(self) -> None:
         try:

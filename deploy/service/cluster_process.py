@@ -24,7 +24,6 @@ import uvloop
 
 from deploy.data_directory import lock, wait_until_free
 from deploy.keys.fscrypt import remove_key
-from deploy.node.memory import private_bytes
 from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
 from deploy.service.channel import (
@@ -45,6 +44,7 @@ from frontend.wire.listener import Listener
 from journal.errors import BorealError
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
+from journal.system import private_bytes
 
 logger = logging.getLogger(__name__)
 

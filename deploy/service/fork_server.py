@@ -86,7 +86,7 @@ def main(descriptor: int, service: int) -> None:
     gc.disable()
     from deploy.service.cluster_process import run_cluster
     from deploy.service.gateway_process import run_gateway
-    from frontend.offload.worker import exit_with_parent
+    from journal.system.linux import exit_with_parent
 
     exit_with_parent(service)
     _preload()

@@ -25,12 +25,11 @@ import msgspec
 import sdnotify
 
 from deploy import logs
-from deploy.admin.api import service_socket
+from deploy.admin.api import SERVICE_SOCKET_NAME
 from deploy.certificates import LocalTls, ensure_local_tls
 from deploy.client_environment import admin_key, client_variables, publish
 from deploy.config import ConfigError
 from deploy.data_directory import lock
-from deploy.node.file_limits import raise_limit
 from deploy.node.process import keep_watchdog
 from deploy.service.api import serve_api
 from deploy.service.clusters import ClusterStore
@@ -43,6 +42,7 @@ from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import listen
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from frontend.wire.tls import load_server_tls
+from journal import system
 from journal.durable_files import replace_file
 from journal.errors import BorealError
 
@@ -62,7 +62,7 @@ def run_service(settings: ServiceSettings, announce: Callable[[str], None], *, s
         BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
     """
     settings.cluster_config()  # reports invalid settings before anything is changed
-    raise_limit()
+    system.raise_file_limit()
     os.umask(0o077)
     logs.configure(settings.log_level, settings.log_format)
     settings.directory.mkdir(0o700, parents=True, exist_ok=True)
@@ -100,7 +100,7 @@ async def _serve(
         tasks = [spawn(router.run(pg_sockets))]
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
-        path = closing.enter_context(service_socket(settings.directory))
+        path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
         closing.callback((await asyncio.start_unix_server(partial(_hold, supervisor), path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
         api = await closing.enter_async_context(serve_api(settings, store, supervisor, api_sockets, router.tls))

@@ -17,12 +17,10 @@ import re
 import socket
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
-from pathlib import Path
 from typing import Any, cast
 
 import duckdb
@@ -31,6 +29,7 @@ import msgspec
 from frontend.columnar import messages
 from frontend.columnar.macros import MACROS
 from frontend.columnar.messages import NEVER, Answer, ColumnFormat, Query
+from journal import system
 
 QUERIES_MAX = 16
 """Further queries are refused for now, so that none waits behind long ones. Each runs on one thread."""
@@ -73,7 +72,7 @@ class _Running:
     """A query. `clock` is its thread's CPU clock, and `deadline` the reading at which it is interrupted."""
 
     cursor: duckdb.DuckDBPyConnection
-    clock: int | None = None
+    clock: Callable[[], float] | None = None
     deadline: float = math.inf
     is_canceled: bool = False
 
@@ -205,8 +204,9 @@ class Server:
 
     def _answer(self, query: Query, running: _Running, tables: dict[int, _Table | None]) -> None:
         began = time.thread_time()
-        running.deadline = began + query.cpu_seconds_max
-        running.clock = time.pthread_getcpuclockid(threading.get_ident())
+        clock = system.thread_clock()
+        running.deadline = clock() + query.cpu_seconds_max
+        running.clock = clock
         try:
             answer = self._refusal(query, tables) or Answer()
             if not answer.failure and not running.is_canceled:
@@ -246,7 +246,7 @@ class Server:
                 time.sleep(MONITOR_SECONDS)
                 for running in [*self._running.values()]:
                     if running.clock is not None:
-                        now = time.clock_gettime(running.clock)
+                        now = running.clock()
                         if running.is_canceled:
                             running.deadline = min(running.deadline, now)
                         if now > running.deadline + DEAF_SECONDS_MAX:
@@ -346,8 +346,8 @@ def _split(text: str | None, scale: int) -> tuple[int | None, int | None]:
 def main(bytes_max: int, directory: str) -> None:
     """Serve the node at the other end of standard input, which is a socket, and exit when that is closed."""
     os.nice(NICENESS)
-    with suppress(OSError):  # Where this is permitted, the kernel kills this process first if memory runs out.
-        Path("/proc/self/oom_score_adj").write_text("1000")
+    if system.IS_LINUX:
+        system.raise_oom_score()
     try:
         os.chdir(directory)
         Server(socket.socket(fileno=0), bytes_max).serve()

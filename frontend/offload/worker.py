@@ -11,23 +11,20 @@ communicates with any process other than its node.
 - The worker always exits with `os._exit`, so that it does not close, flush, or delete anything that belongs to the
   node.
 
-A worker ends when its work is done, when the node kills it, or when the node exits (PR_SET_PDEATHSIG).
+A worker ends when its work is done, when the node kills it, or when the node exits (`system.prepare_child`).
 """
 
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import gc
 import logging
 import mmap
 import os
-import resource
 import signal
 import socket
 import traceback
 from functools import partial
-from pathlib import Path
 from struct import Struct
 from time import process_time
 from typing import TYPE_CHECKING, Any, NoReturn, cast
@@ -39,6 +36,7 @@ from frontend.offload.tasks import TICK, WRITABLE, read_error
 from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, WritesTooMuch
+from journal import system
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
 from storage.waiting import ReadFailed
@@ -51,9 +49,6 @@ if TYPE_CHECKING:
     from journal.proposals.transaction_ids import TransactionIds
     from storage.catalog.catalog import Catalog
     from storage.ranges.remote_store import RemoteStore
-
-_PR_SET_PDEATHSIG = 1
-_prctl = ctypes.CDLL(None, use_errno=True).prctl
 
 USED = Struct("dqq")
 """A worker's (CPU seconds, bytes read, bytes written). They are in shared memory, so that killing it loses none."""
@@ -149,13 +144,6 @@ class SequenceProxy:
         return result
 
 
-def exit_with_parent(parent: int) -> None:
-    """Ask the kernel to kill this process when the node process `parent` exits, even if this process is hung."""
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:
-        os._exit(1)  # The parent exited before the prctl call took effect.
-
-
 class WorkerSide:
     """The worker's side of offloading, which sets up a newly forked process and runs its work to completion.
 
@@ -192,8 +180,9 @@ class WorkerSide:
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPROF):
             signal.signal(number, signal.SIG_DFL)
-        _close_files(node.fileno())
-        _limit_memory(bytes_max)
+        system.close_inherited_files(node.fileno())
+        if system.IS_LINUX:  # Elsewhere only the node's memory guard bounds a worker.
+            system.limit_memory(bytes_max)
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
         large_values.disable_size_checks()
         self._kept = kept, session.view.become_worker()
@@ -336,27 +325,3 @@ def _error(end: BaseException) -> BorealError:
         return SqlError("54001", "stack depth limit exceeded")
     logger.error("a statement failed with an internal error", exc_info=end)
     return SqlError("XX000", f"internal error: {type(end).__name__}: {end}")
-
-
-def _close_files(kept: int) -> None:
-    """Close the inherited sockets (except `kept`), lock files, and epoll descriptors.
-
-    Clients and other nodes must notice when the node closes a socket. Closing the epoll descriptors keeps the event
-    loop from running, should control ever return to it.
-    """
-    for entry in os.listdir("/proc/self/fd"):
-        number = int(entry)
-        try:
-            target = os.readlink(f"/proc/self/fd/{entry}")
-        except OSError:
-            continue  # The descriptor of the directory listing itself
-        if number != kept and (target.startswith("socket:") or target.endswith(("/lock", "[eventpoll]"))):
-            os.close(number)
-
-
-def _limit_memory(bytes_max: int) -> None:
-    pages = int(Path("/proc/self/statm").read_text().split()[0])
-    limit = pages * resource.getpagesize() + bytes_max
-    _, hard = resource.getrlimit(resource.RLIMIT_AS)
-    if hard == resource.RLIM_INFINITY or limit < hard:
-        resource.setrlimit(resource.RLIMIT_AS, (limit, hard))

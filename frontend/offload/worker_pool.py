@@ -31,7 +31,6 @@ from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
@@ -41,9 +40,10 @@ from frontend.offload import ipc
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
-from frontend.offload.worker import USED, WorkerSide, exit_with_parent
+from frontend.offload.worker import USED, WorkerSide
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, LockKey
+from journal import system
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
 from storage.fork_pin import ForkPin
@@ -255,21 +255,21 @@ class WorkerPool:
             (worker PID, socket to the other process, objects that the worker must keep alive). The PID is 0 in the
                 worker.
         """
-        parent = os.getpid()
+        exit_with_parent = system.prepare_child()
         attempt = 1
         while True:
             kept = [view.prepare_fork(), *(overflow.prepare_fork() if overflow is not None else ())]
             pins = [each for each in kept if isinstance(each, ForkPin)]
-            here, there = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            here, there = system.packet_socket_pair()
             process = os.fork()
             if not process:
                 try:
-                    exit_with_parent(parent)
+                    exit_with_parent()
                     os.nice(NICENESS)
                     here.close()
                     for pin in pins:
                         pin.try_read()
-                    there.send(bytes((ipc.ALIVE,)))
+                    there.sendmsg([bytes((ipc.ALIVE,))])
                 except BaseException:
                     logger.exception("a forked worker failed its startup read")
                     os._exit(1)
@@ -341,7 +341,7 @@ class Worker:
         self._status: int | None = None  # Exit status, once the process has been reaped
         self._used = used
         self._cpu_seconds = 0.0  # As the kernel reports it
-        self._cpu_ticks = -1
+        self._checked_cpu_seconds = -1.0
         self._silent_count = 0
 
     @property
@@ -480,7 +480,7 @@ class Worker:
         if self._status is None:
             # The process has not been reaped, so its PID cannot have been reused.
             with suppress(OSError):  # Without a free file descriptor, the worker must still be killed.
-                self._cpu_seconds = _activity(self._process)[1] / os.sysconf("SC_CLK_TCK")
+                self._cpu_seconds = system.activity(self._process)[1]
             os.kill(self._process, signal.SIGKILL)
         meter, (seconds, read, written) = self.tasks.meter, USED.unpack(self._used)
         meter.seconds += max(seconds, self._cpu_seconds)
@@ -627,9 +627,9 @@ class Worker:
         """Raise 58000 if the worker appears to be blocked on a mutex that no thread will release."""
         if self.is_stopped:
             return
-        state, ticks = _activity(self._process)
-        if state != "S" or ticks != self._cpu_ticks:
-            self._cpu_ticks = ticks
+        is_asleep, cpu_seconds = system.activity(self._process)
+        if is_asleep is False or cpu_seconds != self._checked_cpu_seconds:
+            self._checked_cpu_seconds = cpu_seconds
             self._silent_count = 0
             return
         self._silent_count += 1
@@ -669,11 +669,5 @@ def _has_started(process: int, connection: socket.socket, pins: list[ForkPin]) -
     try:
         connection.recv(1)
     except TimeoutError:
-        return _activity(process)[0] != "S" and all(pin.is_current() for pin in pins)
+        return not system.activity(process)[0] and all(pin.is_current() for pin in pins)
     return True
-
-
-def _activity(process: int) -> tuple[str, int]:
-    """Return the state (R, S, D, …) and the CPU time in clock ticks of a process."""
-    fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-    return fields[0], int(fields[11]) + int(fields[12])

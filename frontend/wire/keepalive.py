@@ -11,6 +11,8 @@ import asyncio
 import select
 import socket
 
+from journal import system
+
 DEFAULTS = {"tcp_keepalives_idle": 60, "tcp_keepalives_interval": 10, "tcp_keepalives_count": 6, "tcp_user_timeout": 0}
 """The values used when a parameter is 0.
 
@@ -18,10 +20,10 @@ The idle time and interval are in seconds. tcp_user_timeout is in milliseconds, 
 """
 
 _OPTIONS = {
-    "tcp_keepalives_idle": "TCP_KEEPIDLE",
-    "tcp_keepalives_interval": "TCP_KEEPINTVL",
-    "tcp_keepalives_count": "TCP_KEEPCNT",
-    "tcp_user_timeout": "TCP_USER_TIMEOUT",
+    "tcp_keepalives_idle": system.TCP_KEEPIDLE,
+    "tcp_keepalives_interval": system.TCP_KEEPINTVL,
+    "tcp_keepalives_count": system.TCP_KEEPCNT,
+    "tcp_user_timeout": system.TCP_USER_TIMEOUT,
 }
 
 
@@ -45,7 +47,7 @@ def set_socket_option(transport: asyncio.BaseTransport, parameter: str, amount: 
     An `amount` of 0 selects the default. As in PostgreSQL, the parameter is ignored on a Unix socket.
     """
     connected = _tcp_socket(transport)
-    option = getattr(socket, _OPTIONS[parameter], None)
+    option = _OPTIONS[parameter]
     if connected is not None and option is not None:
         connected.setsockopt(socket.IPPROTO_TCP, option, amount or DEFAULTS[parameter])
 
@@ -56,5 +58,5 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     if connected is None or connected.fileno() < 0:
         return True
     poll = select.poll()
-    poll.register(connected.fileno(), select.POLLRDHUP)
+    poll.register(connected.fileno(), system.POLL_HUNG_UP)
     return bool(poll.poll(0))

@@ -26,7 +26,7 @@ from typing import Protocol, cast
 
 from frontend.errors import SqlError
 from frontend.wire.auth import scram
-from frontend.wire.auth.admission import Authenticator, note_refusal, user_of
+from frontend.wire.auth.admission import Authenticator, note_refusal
 from frontend.wire.auth.hba import SECRET_METHODS, AccessRule, Caller
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec import messages
@@ -35,6 +35,7 @@ from frontend.wire.handshakes import Handshakes
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
 from journal.pending_connections import PendingConnections, network_of
+from journal.system import user_of
 
 logger = logging.getLogger(__name__)
 

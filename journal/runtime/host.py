@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
-import errno
 import os
 import random
 import socket
 import ssl
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
+from journal import system
 from journal.environment import ClockErrorSource, ConnectionHandler, Environment
 from journal.frames import PeerReader
 from journal.raft import listener
@@ -68,29 +66,12 @@ class SystemFile:
         return b"".join(pieces)
 
     def written(self, start: int, end: int) -> list[tuple[int, int]]:
-        """Return the (start, end) byte ranges that hold written data, using SEEK_DATA and SEEK_HOLE.
-
-        These calls skip blocks that are only preallocated, unless the blocks have been read into the page cache. The
-        range is therefore evicted from the cache first.
-        """
-        os.posix_fadvise(self._descriptor, start, end - start, os.POSIX_FADV_DONTNEED)
-        parts = []
-        try:
-            while start < end:
-                begin = os.lseek(self._descriptor, start, os.SEEK_DATA)
-                start = os.lseek(self._descriptor, begin, os.SEEK_HOLE)
-                if begin < end:
-                    parts.append((begin, min(start, end)))
-        except OSError as error:
-            if error.errno == errno.EINVAL:  # the file system does not support SEEK_DATA
-                return [(start, end)]
-            if error.errno != errno.ENXIO:  # ENXIO means that no more data follows
-                raise
-        return parts
+        """Return the (start, end) byte ranges that may hold written data."""
+        return system.written_ranges(self._descriptor, start, end)
 
     def fsync(self) -> None:
         """Make the file's data durable with fdatasync, which releases the GIL."""
-        os.fdatasync(self._descriptor)
+        system.fdatasync(self._descriptor)
 
     def truncate(self, size: int) -> None:
         """Set the file size with ftruncate."""
@@ -103,7 +84,7 @@ class SystemFile:
         one machine; 125 µs for both on another), but faster than an append.
         """
         if size > self.size():
-            os.posix_fallocate(self._descriptor, 0, size)
+            system.allocate(self._descriptor, size)
 
     def size(self) -> int:
         """Return the file size in bytes."""
@@ -158,7 +139,7 @@ class SystemDisk:
         """Fsync the directory, which makes its entries durable."""
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            system.fsync(descriptor)
         finally:
             os.close(descriptor)
 
@@ -192,7 +173,7 @@ class KernelClockError:
     _ERROR_STATE = 5
 
     def __init__(self) -> None:
-        self._read: Callable[[Any], int] | None = getattr(ctypes.CDLL(None), "adjtimex", None)
+        self._read = system.adjtimex
         self._timex = _Timex()
         self._known_until = 0.0
         self._error_us: int | None = None
@@ -229,12 +210,13 @@ def _watch(writer: asyncio.StreamWriter) -> None:
         return
     for level, option, value in (
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
-        (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _SILENCE_MS_MAX),
+        (socket.IPPROTO_TCP, system.TCP_KEEPIDLE, 1),
+        (socket.IPPROTO_TCP, system.TCP_KEEPINTVL, 1),
+        (socket.IPPROTO_TCP, system.TCP_KEEPCNT, 3),
+        (socket.IPPROTO_TCP, system.TCP_USER_TIMEOUT, _SILENCE_MS_MAX),
     ):
-        connection.setsockopt(level, option, value)
+        if option is not None:
+            connection.setsockopt(level, option, value)
 
 
 class SystemNetwork:

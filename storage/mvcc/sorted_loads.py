@@ -13,7 +13,6 @@ would otherwise make the ingestion wait.
 
 from __future__ import annotations
 
-import os
 from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,6 +20,7 @@ from typing import Any
 
 from rocksdict import IngestExternalFileOptions, Options, SstFileWriter, WriteBatch
 
+from journal import system
 from storage.encoding.versions import failure
 
 LOAD_BYTES_MIN = 256 << 10
@@ -30,7 +30,6 @@ FILE_BYTES_MAX = 16 << 20
 """Size of the keys and values, before compression, at which a file is ingested."""
 
 _EXTENSION = ".load"
-_READ_AHEAD_BYTES = 128 << 10  # Linux may ignore the rest of a larger request
 
 
 class SortedLoader:
@@ -98,7 +97,8 @@ class SortedLoader:
         options.set_move_files(True)
         try:
             writer.finish()
-            _read_ahead(self._path)
+            if system.IS_LINUX:
+                system.read_ahead(self._path)  # `SstFileWriter` has removed the file from the page cache
             self._database.ingest_external_file([str(self._path)], options)
         except Exception as error:
             raise failure(self._path.parent, error) from error
@@ -118,14 +118,6 @@ class SortedLoader:
                 self._path.unlink()
             except OSError as error:
                 raise failure(self._path.parent, error) from error
-
-
-def _read_ahead(path: Path) -> None:
-    """Ask Linux to read a file into its cache, from which `SstFileWriter` has removed it. Reads would block on it."""
-    if hasattr(os, "posix_fadvise"):
-        with path.open("rb") as file:
-            for offset in range(0, path.stat().st_size, _READ_AHEAD_BYTES):
-                os.posix_fadvise(file.fileno(), offset, _READ_AHEAD_BYTES, os.POSIX_FADV_WILLNEED)
 
 
 def delete_unfinished(database: Any) -> None:

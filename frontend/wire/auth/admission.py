@@ -19,8 +19,6 @@ from __future__ import annotations
 import logging
 import os
 import pwd
-import socket
-import struct
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
@@ -37,8 +35,6 @@ from frontend.wire.auth.scram import password_failure
 from frontend.wire.auth.throttling import LoginThrottle
 
 logger = logging.getLogger(__name__)
-
-_CREDENTIALS = struct.Struct("3i")  # struct ucred in unix(7): pid, uid, gid
 
 
 class Roles(Protocol):
@@ -246,13 +242,15 @@ class Authenticator:
 
     # ── without a secret ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def is_peer(self, rule: AccessRule, user_id: int, user: str) -> bool:
+    def is_peer(self, rule: AccessRule, user_id: int | None, user: str) -> bool:
         """Check whether peer authentication lets a process with uid `user_id` log in as the role `user`.
 
         Root and the server's own user may log in as any role. Any other user's name must equal `user`, or map to it if
         the rule has a user name map. A superuser role requires a map, because `admin` is an ordinary account on many
-        machines.
+        machines. A process whose uid is unknown (None) is refused.
         """
+        if user_id is None:
+            return False
         if user_id in (0, os.geteuid()):
             return True
         if self.roles.is_superuser(user) and "map" not in rule.options:
@@ -354,12 +352,6 @@ def credential_revoked() -> SqlError:
     """Return the error (FATAL 28000) that ends a change stream whose password or token is no longer valid."""
     message = "the password or token of this login was changed or revoked, or its role may no longer log in"
     return SqlError("28000", message, hint="Connect again with a valid credential.", severity="FATAL")
-
-
-def user_of(connected: socket.socket) -> int:
-    """Return the uid of the process at the other end of a Unix socket."""
-    _, user_id, _ = _CREDENTIALS.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
-    return int(user_id)
 
 
 def common_name(certificate: bytes) -> str | None:

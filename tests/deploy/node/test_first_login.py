@@ -17,8 +17,9 @@ import psycopg
 import pytest
 
 from deploy.certificates import make_authority, make_node
-from frontend.wire.auth.admission import AuthConfig, Authenticator, NoRoles, user_of
+from frontend.wire.auth.admission import AuthConfig, Authenticator, NoRoles
 from frontend.wire.auth.hba import NameMapping, parse_mappings
+from journal.system import user_of
 from tests.server import Server
 from tests.soak import soak
 

@@ -20,10 +20,11 @@ import psycopg
 import pytest
 
 from deploy.config import Config, ConfigError
-from deploy.node.memory import MEMORY_BYTES_MIN, SHARES, host_memory_bytes, with_memory_shares
+from deploy.node.memory import MEMORY_BYTES_MIN, SHARES, with_memory_shares
 from frontend.gateway.node_state import Gateway
 from frontend.gateway.plan_cache import BoundedCache
 from frontend.session.protocol.memory_pressure import end_largest
+from journal.system import host_memory_bytes
 from tests.deploy.data.test_retention import connect, running
 from tests.server import Server
 from tests.soak import soak

@@ -33,9 +33,9 @@ async def _lateness(seconds: float) -> float:
     return late
 
 
-@pytest.mark.parametrize("system", ["Linux", "another"])
-def test_never_early_and_hardly_late(system: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module.platform, "system", lambda: system)
+@pytest.mark.parametrize("is_linux", [True, False])
+def test_never_early_and_hardly_late(is_linux: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module.system, "IS_LINUX", is_linux)
 
     async def test() -> None:
         late = [await _lateness(0.0033) for _ in range(21)]
@@ -44,9 +44,9 @@ def test_never_early_and_hardly_late(system: str, monkeypatch: pytest.MonkeyPatc
     asyncio.run(test())
 
 
-@pytest.mark.parametrize("system", ["Linux", "another"])
-def test_cleared_timer_and_elapsed_deadline(system: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module.platform, "system", lambda: system)
+@pytest.mark.parametrize("is_linux", [True, False])
+def test_cleared_timer_and_elapsed_deadline(is_linux: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module.system, "IS_LINUX", is_linux)
 
     async def test() -> None:
         rang: list[float] = []

@@ -492,7 +492,7 @@ def test_a_worker_that_cannot_read_is_forked_again(
     """This happens when another thread holds a RocksDB lock at the time of the fork."""
     monkeypatch.setattr(offload_copies, "ALIVE_SECONDS", 1.0 if is_scheduled else 0.01)
     if not is_scheduled:
-        monkeypatch.setattr(offload_copies, "_activity", lambda _: ("R", 0))
+        monkeypatch.setattr(offload_copies.system, "activity", lambda _: (False, 0.0))
     database = Rdict(str(tmp_path))
     lock = threading.Lock()
     lock.acquire()

@@ -18,12 +18,12 @@ from journal.environment import Done, Synchronizer
 from journal.log.fsync import (
     AdaptiveSynchronizer,
     InlineSynchronizer,
-    KernelSynchronizer,
     ThreadSynchronizer,
     synchronizer_for,
 )
 from journal.runtime.host import SystemDisk
 from journal.runtime.simulated import SimulatedDisk
+from journal.system import KernelSynchronizer
 
 
 async def synchronize(synchronizer: Synchronizer, file: Any, *, may_block: bool = False) -> OSError | None:

@@ -1,0 +1,404 @@
+"""The operating system layer on Linux.
+
+Hot path: every commit calls `fdatasync` or `KernelSynchronizer`, so they have no wrappers (tests.journal.bench_commit).
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import mmap
+import os
+import platform
+import re
+import resource
+import select
+import signal
+import socket
+import struct
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from _typeshed import HasFileno
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+# ── files ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+NO_KEY: tuple[int, ...] = (errno.ENOKEY,)
+"""The error numbers of an encrypted directory that is locked."""
+
+fsync: Callable[[int], None] = os.fsync
+fdatasync: Callable[[int], None] = os.fdatasync
+
+
+def allocate(descriptor: int, size_bytes: int) -> None:
+    """Extend a file to at least this size, with disk space reserved. The new part reads as zeros."""
+    os.posix_fallocate(descriptor, 0, size_bytes)
+
+
+def written_ranges(descriptor: int, start: int, end: int) -> list[tuple[int, int]]:
+    """Return the (start, end) byte ranges that hold written data, using SEEK_DATA and SEEK_HOLE.
+
+    These calls skip blocks that are only preallocated, unless the blocks have been read into the page cache. The
+    range is therefore evicted from the cache first.
+    """
+    os.posix_fadvise(descriptor, start, end - start, os.POSIX_FADV_DONTNEED)
+    parts = []
+    try:
+        while start < end:
+            begin = os.lseek(descriptor, start, os.SEEK_DATA)
+            start = os.lseek(descriptor, begin, os.SEEK_HOLE)
+            if begin < end:
+                parts.append((begin, min(start, end)))
+    except OSError as error:
+        if error.errno == errno.EINVAL:  # the file system does not support SEEK_DATA
+            return [(start, end)]
+        if error.errno != errno.ENXIO:  # ENXIO means that no more data follows
+            raise
+    return parts
+
+
+@contextmanager
+def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
+    """Create a temporary file without a directory entry, so that a killed process leaves nothing behind."""
+    with tempfile.TemporaryFile(dir=folder) as file:
+        yield Path(f"/proc/self/fd/{file.fileno()}")
+
+
+def raise_file_limit() -> None:
+    """Raise the soft limit on open files to the hard limit (`ulimit -Hn`, LimitNOFILE=)."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != hard:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+# ── sockets ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
+POLL_HUNG_UP = select.POLLRDHUP
+"""The poll event for a peer that has closed its end, even if unread data remains."""
+TCP_KEEPIDLE: int | None = socket.TCP_KEEPIDLE
+TCP_KEEPINTVL: int | None = socket.TCP_KEEPINTVL
+TCP_KEEPCNT: int | None = socket.TCP_KEEPCNT
+TCP_USER_TIMEOUT: int | None = socket.TCP_USER_TIMEOUT
+_CREDENTIALS = struct.Struct("3i")  # struct ucred in unix(7): pid, uid, gid
+
+
+def user_of(connected: socket.socket) -> int | None:
+    """Return the uid of the process at the other end of a Unix socket."""
+    _, user_id, _ = _CREDENTIALS.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+    return int(user_id)
+
+
+def packet_socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Return connected sockets on which each `recv` returns the data of one `sendmsg`."""
+    return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+
+
+# ── processes and clocks ──────────────────────────────────────────────────────────────────────────────────────────────
+
+_PR_SET_PDEATHSIG = 1
+_prctl = _libc.prctl
+adjtimex: Callable[[Any], int] | None = getattr(ctypes.CDLL(None), "adjtimex", None)
+
+
+def prepare_child() -> Callable[[], None]:
+    """Return a function that a forked child calls in order to be killed when this process exits."""
+    return partial(exit_with_parent, os.getpid())
+
+
+def close_inherited_files(kept: int) -> None:
+    """Close the inherited sockets (except `kept`), lock files, and epoll descriptors.
+
+    Clients and other nodes must notice when the node closes a socket. Closing the epoll descriptors keeps the event
+    loop from running, should control ever return to it.
+    """
+    for entry in os.listdir("/proc/self/fd"):
+        number = int(entry)
+        try:
+            target = os.readlink(f"/proc/self/fd/{entry}")
+        except OSError:
+            continue  # The descriptor of the directory listing itself
+        if number != kept and (target.startswith("socket:") or target.endswith(("/lock", "[eventpoll]"))):
+            os.close(number)
+
+
+def activity(pid: int) -> tuple[bool | None, float]:
+    """Return whether a child process is asleep, and its CPU time in seconds."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return fields[0] == "S", (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def thread_clock() -> Callable[[], float]:
+    """Return a function with which any thread can read the CPU time of the calling thread, in seconds."""
+    return partial(time.clock_gettime, time.pthread_getcpuclockid(threading.get_ident()))
+
+
+# ── memory ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+malloc_trim: Callable[[int], int] | None = getattr(_libc, "malloc_trim", None)  # only glibc has it
+
+
+def resident_bytes() -> int:
+    """Return the resident memory of this process, or its peak value if /proc is unavailable."""
+    try:
+        return int(Path("/proc/self/statm").read_text().split()[1]) * _PAGE_BYTES
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+
+
+def own_memory_gauge() -> Callable[[], int]:
+    """Return a function that measures the `anonymous_bytes` of this process in a few microseconds."""
+    statm = _own_statm(os.getpid())
+    return lambda: _anonymous_bytes_in(os.pread(statm, 256, 0).decode())
+
+
+def host_memory_bytes(root: Path = Path("/")) -> int:
+    """Return the host's memory, or the limit of this process's control group (version 2) if that is lower."""
+    limits = [_PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")]
+    if found := re.search(r"^0::/(.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
+        for group in (Path(found[1]), *Path(found[1]).parents):
+            text = _read(root / "sys/fs/cgroup" / group / "memory.max").strip()
+            limits += [int(text)] if text.isdigit() else []
+    return min(limits)
+
+
+def anonymous_bytes(pid: int) -> int:
+    """Return a process's resident memory without mapped files, which the kernel can drop. 0 if it has exited."""
+    return _anonymous_bytes_in(_read(Path(f"/proc/{pid}/statm")))
+
+
+def _anonymous_bytes_in(statm: str) -> int:
+    fields = statm.split()
+    return (int(fields[1]) - int(fields[2])) * _PAGE_BYTES if fields else 0
+
+
+@cache
+def _own_statm(pid: int) -> int:
+    """Return a descriptor that stays open, so that the process can measure itself when none is free."""
+    return os.open(f"/proc/{pid}/statm", os.O_RDONLY)
+
+
+def private_bytes(pid: int) -> int:
+    """Return the memory that a process shares with no other, or 0 if it has exited. This takes 1 ms per 100 MB."""
+    found = re.search(r"Private_Dirty: +(\d+) kB", _read(Path(f"/proc/{pid}/smaps_rollup")))
+    return int(found[1]) << 10 if found else 0
+
+
+def _read(path: Path) -> str:
+    try:
+        return path.read_text()
+    except OSError:  # The process has exited, the kernel has no such file, or no descriptor is free just now.
+        return ""
+
+
+# ── without a portable counterpart: callers check IS_LINUX ────────────────────────────────────────────────────────────
+
+
+def exit_with_parent(parent: int) -> None:
+    """Ask the kernel to kill this process when the node process `parent` exits, even if this process is hung."""
+    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent:
+        os._exit(1)  # The parent exited before the prctl call took effect.
+
+
+def limit_memory(bytes_max: int) -> None:
+    """Let this process allocate at most `bytes_max` more than it has now."""
+    pages = int(Path("/proc/self/statm").read_text().split()[0])
+    limit = pages * _PAGE_BYTES + bytes_max
+    _, hard = resource.getrlimit(resource.RLIMIT_AS)
+    if hard == resource.RLIM_INFINITY or limit < hard:
+        resource.setrlimit(resource.RLIMIT_AS, (limit, hard))
+
+
+_READ_AHEAD_BYTES = 128 << 10  # Linux may ignore the rest of a larger request
+
+
+def read_ahead(path: Path) -> None:
+    """Ask the kernel to read a file into its cache, so that later reads do not block."""
+    with path.open("rb") as file:
+        for offset in range(0, path.stat().st_size, _READ_AHEAD_BYTES):
+            os.posix_fadvise(file.fileno(), offset, _READ_AHEAD_BYTES, os.POSIX_FADV_WILLNEED)
+
+
+def raise_oom_score() -> None:
+    """Make the kernel kill this process first if memory runs out, where that is permitted."""
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")
+
+
+@contextmanager
+def short_path(path: Path) -> Iterator[str]:
+    """Yield another path of a file that fits in a socket address, however long that of its directory is."""
+    descriptor = os.open(path.parent, os.O_PATH)
+    try:
+        yield f"/proc/self/fd/{descriptor}/{path.name}"
+    finally:
+        os.close(descriptor)
+
+
+_TIMER_ABSOLUTE = 1
+
+
+class _Timespec(ctypes.Structure):
+    _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
+
+
+class _TimerSetting(ctypes.Structure):
+    _fields_ = (("interval", _Timespec), ("first", _Timespec))
+
+
+def open_timer() -> int:
+    """Return a nonblocking timerfd. (`os.timerfd_create` requires Python 3.13.)"""
+    descriptor: int = _libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_CLOEXEC | os.O_NONBLOCK)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "timerfd_create")
+    return descriptor
+
+
+def set_timer(descriptor: int, deadline_ns: int) -> None:
+    """Make a timerfd readable when `time.monotonic_ns` reaches the deadline. 0 cancels the timer."""
+    setting = _TimerSetting(_Timespec(0, 0), _Timespec(*divmod(deadline_ns, 1_000_000_000)))
+    if _libc.timerfd_settime(descriptor, _TIMER_ABSOLUTE, ctypes.byref(setting), None) < 0:
+        raise OSError(ctypes.get_errno(), "timerfd_settime")
+
+
+_Done = Callable[[OSError | None], None]
+
+# Constants from linux/io_uring.h, for little-endian machines with the generic system call numbers (all architectures
+# except alpha use these numbers).
+_SETUP, _ENTER, _REGISTER = 425, 426, 427
+_MACHINES = frozenset({"x86_64", "aarch64"})
+_REGISTER_EVENTFD = 4
+_OFFSET_SQ_RING, _OFFSET_SQES = 0, 0x10000000
+_FEATURE_SINGLE_MMAP = 1
+_OP_FSYNC = 3
+_FSYNC_DATASYNC = 1
+_PARAMETERS = struct.Struct("<10I 8I Q 8I Q")
+"""struct io_uring_params: ten words, then the offsets of the submission ring and of the completion ring."""
+_SUBMISSION = struct.Struct("<BBHiQQIIQQQQ")
+"""struct io_uring_sqe: opcode, flags, ioprio, fd, off, addr, len, fsync_flags, user_data, then unused fields."""
+_COMPLETION = struct.Struct("<QiI")
+_WORD = struct.Struct("<I")
+
+
+class KernelSynchronizer:
+    """Runs fsyncs through an io_uring with a single entry.
+
+    No explicit memory barriers are needed. The kernel reads the submission during the system call that submits it, and
+    this class reads the completion after the system call that reads the eventfd.
+
+    Raises:
+        OSError: io_uring is unavailable or not permitted.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        if platform.machine() not in _MACHINES:
+            raise OSError("io_uring is not supported on this platform")
+        self._loop = loop
+        self._call = _libc.syscall
+        self._call.restype = ctypes.c_long
+        parameters = ctypes.create_string_buffer(_PARAMETERS.size)
+        self._ring = self._check(self._call(ctypes.c_long(_SETUP), ctypes.c_uint(1), parameters))
+        self._signal = -1
+        try:
+            self._map(_PARAMETERS.unpack(parameters.raw))
+            self._signal = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+            signal = ctypes.c_int(self._signal)
+            ring = ctypes.c_int(self._ring)
+            self._check(
+                self._call(
+                    ctypes.c_long(_REGISTER),
+                    ring,
+                    ctypes.c_uint(_REGISTER_EVENTFD),
+                    ctypes.byref(signal),
+                    ctypes.c_uint(1),
+                )
+            )
+        except BaseException:
+            os.close(self._ring)
+            if self._signal >= 0:
+                os.close(self._signal)
+            raise
+        one, none = ctypes.c_uint(1), ctypes.c_uint(0)
+        self._enter_arguments = (ctypes.c_long(_ENTER), ring, one, none, none, None, ctypes.c_size_t(0))
+        self._done: _Done | None = None
+        loop.add_reader(self._signal, self._ended)
+
+    def _map(self, parameters: tuple[int, ...]) -> None:
+        submission_entries, completion_entries, features = parameters[0], parameters[1], parameters[5]
+        if not features & _FEATURE_SINGLE_MMAP:
+            raise OSError("this kernel's io_uring is too old")
+        submission, completion = parameters[10:18], parameters[19:27]
+        _, self._tail, mask, _, _, _, array, _ = submission
+        self._completion_head, _, completion_mask, _, _, self._completions, _, _ = completion
+        ring_bytes = max(array + 4 * submission_entries, self._completions + _COMPLETION.size * completion_entries)
+        self._rings = mmap.mmap(self._ring, ring_bytes, flags=mmap.MAP_SHARED, offset=_OFFSET_SQ_RING)
+        self._entries = mmap.mmap(
+            self._ring, _SUBMISSION.size * submission_entries, flags=mmap.MAP_SHARED, offset=_OFFSET_SQES
+        )
+        self._mask = self._word(mask)
+        self._completion_mask = self._word(completion_mask)
+        for place in range(submission_entries):
+            _WORD.pack_into(self._rings, array + 4 * place, place)
+
+    def _word(self, offset: int) -> int:
+        return int(_WORD.unpack_from(self._rings, offset)[0])
+
+    def start(self, file: HasFileno, done: _Done, *, may_block: bool = False) -> bool:
+        """Submit the fsync to the kernel."""
+        if self._done is not None:
+            raise RuntimeError("an fsync is already in flight")
+        tail = self._word(self._tail)
+        place = (tail & self._mask) * _SUBMISSION.size
+        _SUBMISSION.pack_into(
+            self._entries, place, _OP_FSYNC, 0, 0, file.fileno(), 0, 0, 0, _FSYNC_DATASYNC, 0, 0, 0, 0
+        )
+        _WORD.pack_into(self._rings, self._tail, tail + 1 & 0xFFFFFFFF)
+        try:
+            self._check(self._call(*self._enter_arguments))
+        except OSError as error:
+            _WORD.pack_into(self._rings, self._tail, tail)
+            self._loop.call_soon(done, error)
+            return False
+        self._done = done
+        return False
+
+    def close(self) -> None:
+        """Unmap the rings and close the file descriptors."""
+        self._loop.remove_reader(self._signal)
+        self._entries.close()
+        self._rings.close()
+        os.close(self._ring)
+        os.close(self._signal)
+
+    def _ended(self) -> None:
+        try:
+            os.eventfd_read(self._signal)
+        except BlockingIOError:
+            return
+        head = self._word(self._completion_head)
+        place = self._completions + (head & self._completion_mask) * _COMPLETION.size
+        result = int(_COMPLETION.unpack_from(self._rings, place)[1])
+        _WORD.pack_into(self._rings, self._completion_head, head + 1 & 0xFFFFFFFF)
+        done, self._done = self._done, None
+        if done is not None:
+            done(OSError(-result, os.strerror(-result)) if result < 0 else None)
+
+    @staticmethod
+    def _check(result: int) -> int:
+        if result < 0:
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code))
+        return result
