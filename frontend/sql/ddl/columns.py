@@ -23,7 +23,7 @@ from frontend.types import oids
 from frontend.types.collations import key_locale, require_collation
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import is_supported
-from storage.catalog.objects import Column, Sequence, Table
+from storage.catalog.objects import FIRST_USER_OID, Column, Sequence, Table
 from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
@@ -111,6 +111,24 @@ def resolve_collation(environment: DdlEnvironment, type_oid: int, collation: lis
 def with_locale(environment: DdlEnvironment, column: Column) -> Column:
     """Return a table's column with the `locale` that its collation and type give it on this node."""
     return msgspec.structs.replace(column, locale=key_locale(environment.draft.catalog, column.collation, column.type))
+
+
+def stored_copy(environment: DdlEnvironment, column: Column) -> Column:
+    """Check a new table's column that was copied from a query or a relation, and derive how it is stored.
+
+    The source cannot be trusted for that: a view stores nothing, and other sessions' DDL ignores a temporary table.
+
+    Raises:
+        SqlError: 0A000 if the type cannot be stored, 42501 without USAGE on it, 42704 for a dropped collation.
+    """
+    catalog = environment.draft.catalog
+    types = Types(catalog)
+    refuse_unstorable(types, column.type)
+    require_usage(environment, types, column.type)
+    if column.collation >= FIRST_USER_OID and column.collation not in catalog.objects:
+        raise SqlError("42704", f'the collation of column "{column.name}" has been dropped')
+    environment.draft.rely_on(column.collation)
+    return with_locale(environment, msgspec.structs.replace(column, fields=types.stored_fields(column.type)))
 
 
 def derived_collation(environment: DdlEnvironment, source: logical.Column, message: str) -> int:

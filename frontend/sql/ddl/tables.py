@@ -20,11 +20,9 @@ from frontend.sql.ddl.columns import (
     DefinedColumn,
     define_column,
     derived_collation,
-    refuse_unstorable,
-    require_usage,
+    stored_copy,
     table_constraints,
     with_default,
-    with_locale,
 )
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
@@ -35,7 +33,7 @@ from frontend.sql.ddl.table_rewrite import RowSink
 from frontend.sql.executor.state import Sleep
 from frontend.sql.parser import ast
 from frontend.types import oids
-from frontend.types.collations import key_locale, with_version
+from frontend.types.collations import with_version
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
 
 if TYPE_CHECKING:
@@ -202,13 +200,11 @@ def _like_columns(
             position=node.position or None,
         )
     environment.context.principal.require_relation(source, "r")
-    types = Types(environment.draft.catalog)
     copied: list[DefinedColumn] = []
     mapping: dict[int, int] = {}
     for column in source.columns:
         if column.dropped:
             continue
-        require_usage(environment, types, column.type)
         mapping[column.number] = number
         keeps_default = (
             "generated" in node.including if column.generated else "defaults" in node.including
@@ -225,7 +221,6 @@ def _like_columns(
             comment=column.comment if "comments" in node.including else None,
             stored=column.stored if "storage" in node.including else "",
             compressed=column.compressed if "compression" in node.including else "",
-            fields=column.fields,
         )
         sequence: Sequence | None = None
         if column.identity and "identity" in node.including:
@@ -242,7 +237,7 @@ def _like_columns(
                 cycle=old.cycle,
             )
             new = msgspec.structs.replace(new, identity=column.identity, sequence=sequence.oid)
-        copied.append(DefinedColumn(with_locale(environment, new), sequence, None, []))
+        copied.append(DefinedColumn(stored_copy(environment, new), sequence, None, []))
         number += 1
     return source, copied, mapping
 
@@ -365,23 +360,12 @@ def query_columns(
         type_oid = oids.TEXT if source.type == oids.UNKNOWN else source.type
         if types.fact(type_oid).kind == "p":
             raise SqlError("42P16", f'column "{name}" has pseudo-type {types.name(type_oid)}')
-        refuse_unstorable(types, type_oid)
-        require_usage(environment, types, type_oid)
         if any(column.name == name for column in columns):
             raise SqlError("42701", f'column "{name}" specified more than once')
         message = f'no collation was derived for column "{name}" with collatable type {types.name(type_oid)}'
         collation = derived_collation(environment, source, message)
-        columns.append(
-            Column(
-                number=place + 1,
-                name=name,
-                type=type_oid,
-                typmod=source.typmod,
-                collation=collation,
-                locale=key_locale(environment.draft.catalog, collation, type_oid),
-                fields=types.stored_fields(type_oid),
-            )
-        )
+        column = Column(number=place + 1, name=name, type=type_oid, typmod=source.typmod, collation=collation)
+        columns.append(stored_copy(environment, column))
     if len(columns) > COLUMNS_MAX:
         raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
     return tuple(columns)
