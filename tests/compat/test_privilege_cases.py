@@ -127,6 +127,37 @@ def test_revoking_connect_does_not_open_earlier_history(boreal: Server, oracle: 
         assert reader.run(past).sqlstate == "42501"
 
 
+def test_no_change_of_modes_makes_a_past_snapshot_writable(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        session = pair.connect().boreal
+        pair.connect().require(
+            """CREATE TABLE t (); CREATE FUNCTION toggle() RETURNS bool LANGUAGE plpgsql AS $$BEGIN
+              PERFORM set_config('transaction_read_only', 'on', true); RAISE 'undo';
+              EXCEPTION WHEN raise_exception THEN RETURN true; END$$;
+            CREATE FUNCTION write() RETURNS bool LANGUAGE sql AS 'SELECT toggle(); INSERT INTO t SELECT RETURNING true';
+            CREATE DOMAIN d AS int CHECK (write()); INSERT INTO t SELECT"""
+        )
+        past = f"AS OF POSITION {session.values('SELECT max(position) FROM sys.journal')[0]}"
+        starts = f"SELECT 1 {past}; BEGIN", f"BEGIN; SELECT 1 {past}", f"BEGIN {past}", f"EXPLAIN TABLE t {past}; BEGIN"
+        ends = "RELEASE a", "ROLLBACK TO a"
+        undone = "SELECT toggle()", *[f"SAVEPOINT a; SET TRANSACTION READ ONLY; {end}" for end in ends]
+        attempts = [f"{start}; {undo}; INSERT INTO t SELECT" for start in starts for undo in undone]
+        for sql in (*attempts, f"SELECT write() {past}", f"PREPARE p AS SELECT '{{1}}'::d[] {past}; EXECUTE p"):
+            assert session.run(sql).sqlstate == "25006", sql
+            session.run("ROLLBACK")
+
+
+def test_pg_dump_can_see_a_revocation_on_the_view_of_an_extension(boreal: Server, oracle: Oracle) -> None:
+    changed = "SELECT relname FROM pg_class JOIN pg_init_privs ON objoid = oid AND privtype = 'e'"
+    changed += " WHERE relacl::text <> initprivs::text"
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        session = pair.connect().boreal
+        session.connection.execute("CREATE EXTENSION pg_stat_statements")
+        assert session.values(changed) == []
+        session.connection.execute("REVOKE ALL ON pg_stat_statements FROM PUBLIC")
+        assert session.values(changed) == ["pg_stat_statements"]
+
+
 def test_the_parameters_of_a_utility_statement_keep_their_types(boreal: Server, oracle: Oracle) -> None:
     """Otherwise a portal that was bound earlier would pass its text as an integer."""
     with Pair(boreal.dsn, oracle.dsn) as pair:

@@ -72,6 +72,15 @@ Done = Callable[[SqlError | None], None]
 """Callback for a decided COMMIT. It receives None if the transaction is durable and visible, or else the error."""
 
 
+class _PastTransaction(Transaction):
+    """A transaction at a snapshot that the client chose. It stays read-only whatever happens to the session's modes.
+
+    Otherwise a role could write under the policies' former data, and see old values in the errors of its writes.
+    """
+
+    __slots__ = ()
+
+
 class Savepoint(NamedTuple):
     """The state that ROLLBACK TO restores. RELEASE also restores `read_only`.
 
@@ -546,13 +555,12 @@ class TransactionBlock:
 
     def _restore_settings(self, mark: int, read_only: bool) -> None:
         self._settings.rollback_to(mark)
-        if self.read_only != read_only:
-            self._allow_writes()
+        self._set_read_only(read_only)
 
-    def _allow_writes(self) -> None:
-        self.read_only = False
-        if self.transaction is not None:
-            self.transaction.read_only = False
+    def _set_read_only(self, read_only: bool) -> None:
+        self.read_only = read_only
+        if self.transaction is not None and not isinstance(self.transaction, _PastTransaction):
+            self.transaction.read_only = read_only
 
     def restore_session(self) -> None:
         """Undo the current statement's changes to session state by running the callbacks that it registered."""
@@ -587,7 +595,7 @@ class TransactionBlock:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
         self.is_historical = is_historical
         self.snapshot_catalog = past if self.temporary is None else self.temporary.overlay(past)
-        self.transaction = Transaction(
+        self.transaction = _PastTransaction(
             self._store,
             snapshot,
             self._gateway.next_transaction_id,
@@ -672,9 +680,7 @@ class TransactionBlock:
                     raise SqlError("25001", "cannot set transaction read-write mode inside a read-only transaction")
                 if transaction is not None:
                     raise SqlError("25001", "transaction read-write mode must be set before any query")
-            self.read_only = wanted == "on"
-            if transaction is not None:
-                transaction.read_only = self.read_only
+            self._set_read_only(wanted == "on")
         elif nested:
             raise SqlError("25001", "SET TRANSACTION [NOT] DEFERRABLE cannot be called within a subtransaction")
         elif transaction is not None:
@@ -805,7 +811,7 @@ class TransactionBlock:
     def _end_read_only(self, savepoint: Savepoint) -> None:
         """Make the transaction writable again if READ ONLY was set after `savepoint`."""
         if self.read_only != savepoint.read_only:
-            self._allow_writes()
+            self._set_read_only(False)
             self._settings.set("transaction_read_only", "off", local=True, in_transaction=True)
 
     # ── commit and rollback ───────────────────────────────────────────────────────────────────────────────────────────

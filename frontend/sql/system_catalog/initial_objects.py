@@ -51,7 +51,9 @@ def _pg_init_privs(context: Context) -> Iterator[Row]:
         yield (public.oid, NAMESPACE_OID, 0, "i", acl_texts(first, first.objects[PUBLIC_OID].acl))
     for extension in context.catalog.extensions.values():
         for oid in extension.relations:  # pg_dump writes only the privileges that differ from these.
-            yield (oid, CLASS_OID, 0, "e", acl_texts(context.catalog, context.catalog.objects[oid].acl))
+            owner = context.catalog.objects[oid].owner
+            installed = [(grantee and owner, owner, letters) for grantee, _, letters in OWN_RELATION_ACL]
+            yield (oid, CLASS_OID, 0, "e", acl_texts(context.catalog, installed))
 
 
 @rows_of("pg_catalog", "pg_default_acl")

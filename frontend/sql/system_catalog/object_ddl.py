@@ -410,13 +410,15 @@ def remove_visible_schemas(context: Context, tree: Node) -> dict[int, list[str]]
 
     catalog = context.catalog
     tables: dict[int, list[str]] = {}
+    with_names = {node.name for node in ast.nodes(tree) if isinstance(node, ast.CommonTable)}
     for node in ast.nodes(tree):
         if isinstance(node, TableItem) and node.relation.schema is not None:
             schema = catalog.schema(node.relation.schema)
             found = None if schema is None else catalog.relation(schema.oid, node.relation.name)
             if isinstance(found, Table | View):
                 tables[id(node)] = [column.name for column in found.columns if not column.dropped]
-            if (found is not None and is_visible(context, found)) or node.relation.schema == "pg_catalog":
+            is_found = (found is not None and is_visible(context, found)) or node.relation.schema == "pg_catalog"
+            if is_found and node.relation.name not in with_names:
                 node.relation.schema = None
         elif isinstance(node, FunctionCall) and is_function_visible(context, node.names):
             node.names = node.names[1:]
