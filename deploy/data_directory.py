@@ -30,6 +30,9 @@ RESTORING_NAME = "restoring"
 ASIDE_NAME = "old"
 """Data that `boreal hosts` has replaced is in DIRECTORY.old or, if the directory is a mount point, in DIRECTORY/old."""
 
+DEMO_PREFIX = "boreal-demo-"
+"""Begins the name of the temporary data directory of `boreal demo`."""
+
 SCRATCH_PREFIX = "range-copies-"
 """Begins the name of a subdirectory in which a backup or a verification keeps copies, and which it locks."""
 _UNLOCKED_SECONDS = 5.0

@@ -60,6 +60,13 @@ class NodeStateError(ControlError):
     next_step = "Check the state of the node and the name of its leader with `boreal status`."
 
 
+class NoNode(ControlError):
+    """No node is running in the data directory that a command uses."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(f"no node is running in {directory}")
+
+
 class ControlFile(msgspec.Struct):
     """The contents of control.json, through which local commands find a running node.
 
@@ -368,9 +375,7 @@ def read_control_file(directory: Path) -> ControlFile:
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=ControlFile)
     except (FileNotFoundError, NotADirectoryError):
-        raise ControlError(
-            f"no node is running in {directory}; run `boreal start`, or name the node's data directory with --data"
-        ) from None
+        raise NoNode(directory) from None
     except (OSError, msgspec.MsgspecError) as error:
         raise NodeStateError(f"could not read {directory / FILE}: {error}") from error
 

@@ -15,6 +15,7 @@ import errno
 import math
 import os
 import re
+import shlex
 import signal
 import socket
 import sys
@@ -23,13 +24,16 @@ import threading
 import tomllib
 import traceback
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import IO, Any
 
 import click
 import msgspec
 
 from deploy import VERSION
+from deploy.admin.api import NoNode
+from deploy.data_directory import DEMO_PREFIX, holder
 from journal import system
 from journal.errors import BorealError, CorruptData, NodeFatal
 
@@ -174,6 +178,8 @@ def _specific_hint(error: BaseException) -> str | None:
     if re.search("`boreal |pip install|apt-get install", str(error)):
         return ""
     for cause in reversed(list(_causes(error))):
+        if isinstance(cause, NoNode):
+            return _no_node_hint()
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "Name the CA's certificate (--ca or sslrootcert), and use a host name that the certificate lists."
         if isinstance(cause, ssl.SSLError):
@@ -189,6 +195,19 @@ def _specific_hint(error: BaseException) -> str | None:
     if "; " in str(error):  # by convention, advice follows a semicolon
         return ""
     return 'See "The node exits" in docs/guides/troubleshoot.md.' if isinstance(error, NodeFatal) else None
+
+
+def _no_node_hint() -> str:
+    """Return advice for a command that found no node in its directory, with the directories of the running demos.
+
+    The user must choose one, because such a command may stop or change the node.
+    """
+    demos = ""
+    for directory in Path(tempfile.gettempdir()).glob(f"{DEMO_PREFIX}*"):
+        with suppress(FileNotFoundError, NotADirectoryError):  # the demo has just ended, or this is not one
+            if directory.lstat().st_uid == os.getuid() and holder(directory) is not None:
+                demos += f"\nFor the running `boreal demo`, use --data {shlex.quote(str(directory))}"
+    return f"Name the node's data directory with --data; `boreal start` prints it.{demos}"
 
 
 def _command_path() -> str:

@@ -6,7 +6,7 @@ import sys
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import click
 import msgspec
@@ -15,6 +15,7 @@ from deploy.admin.api import ControlError, ErasureOrder, ErasureStatus, keep_awa
 from deploy.cli.backup import open_backup
 from deploy.cli.discovery import NODE_DIRECTORY, admin_directory, running_directory
 from deploy.cli.errors import CommandError, NumberRange, explain
+from deploy.cli.sql import connection_options, find_target, run_statements
 from journal.errors import BorealError
 
 POLL_SECONDS = 0.5
@@ -32,7 +33,22 @@ _STATES = {
 
 @click.group()
 def history() -> None:
-    """Erase deleted and overwritten data."""
+    """Show recent changes, or erase deleted and overwritten data."""
+
+
+@history.command()
+@click.argument("url", required=False)
+@click.option("--limit", type=click.IntRange(1), default=20, show_default=True, metavar="N", help="Number of changes.")
+@connection_options
+def show(url: str | None, limit: int, **connection: Any) -> None:
+    """List the latest changes to rows, newest first.
+
+    `boreal undo` takes the txid. For the values, or to filter the changes, query sys.journal (docs/guides/history.md).
+    The command finds the node as `boreal sql` does.
+    """
+    columns = 'committed_at, txid, username, operation, "schema", "table", key'
+    query = f"SELECT {columns} FROM sys.journal ORDER BY position DESC LIMIT {limit}"
+    run_statements(find_target([url] if url else [], **connection), [query], plain=False)
 
 
 @history.command()
@@ -95,7 +111,8 @@ def erase(
     before_us = _parse_time(before) if before is not None else 0
     losses = [f"erase all history before {before}"] if before_us else []
     losses += ["invalidate the slots that need it"] * expire_slots + ["delete earlier restore points"] * expire_backups
-    if losses and not yes and not click.confirm(f"Irrevocably {', and '.join(losses)}?", err=True):
+    question = f"Irrevocably {', and '.join(losses)}, in the cluster of {directory}?"
+    if losses and not yes and not click.confirm(question, err=True):
         raise CommandError("nothing was changed", "Answer y, or pass --yes.")
     with keep_awake(directory):
         status = send_erasure_request(directory, ErasureOrder(before_us))

@@ -23,7 +23,10 @@ _data = click.option(
 
 @click.group()
 def key() -> None:
-    """Manage the encryption of a data directory (see docs/guides/encryption.md)."""
+    """Manage the encryption of a data directory.
+
+    See docs/guides/encryption.md.
+    """
     require_linux("`boreal key`")
 
 

@@ -24,6 +24,7 @@ from click.core import ParameterSource
 
 from deploy import VERSION, logs
 from deploy import config as configuration
+from deploy.admin.api import NoNode
 from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, open_backup, restore
 from deploy.cli.cluster import cert, cluster, member, storage, token
@@ -49,6 +50,7 @@ from deploy.cli.service import service
 from deploy.cli.sql import sql
 from deploy.cli.undo import undo
 from deploy.cli.usage import usage
+from deploy.data_directory import DEMO_PREFIX, holder, wait_until_free
 from deploy.keys.fscrypt import EXIT_KEY
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
@@ -62,8 +64,35 @@ KEY_RETRY_SECONDS = 10.0
 Prepare = Callable[["Node"], Awaitable[str]]
 """Runs once the node has started, and returns the text to print after the ready line."""
 
+SECTIONS = {
+    "Run a database": ("demo", "start", "drain", "cluster"),
+    "Work with data": ("sql", "history", "undo", "export", "mcp"),
+    "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
+    "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
+    "Run serverless clusters": ("serve", "service"),
+    "Manage credentials and encryption": ("cert", "token", "access-key", "key"),
+}
+"""The commands under each heading of the help."""
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+
+class _Commands(click.Group):
+    """The top-level commands, which the help lists by task."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write each section, with summaries that are wrapped instead of cut off."""
+        width = max(map(len, self.commands))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str(120)) for name in names])
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return the command, or None. Raise UsageError for a synonym, since click suggests only similar spellings."""
+        if cmd_name in ("stop", "shutdown") and not ctx.resilient_parsing:
+            ctx.fail(f"No such command '{cmd_name}'. To stop a node, run `boreal drain`.")
+        return super().get_command(ctx, cmd_name)
+
+
+@click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(VERSION, prog_name="boreal")
 def main() -> None:
     """Boreal: an active-active distributed SQL database that speaks the PostgreSQL protocol.
@@ -122,7 +151,7 @@ def start(config_file: Path | None, **flags: Any) -> None:
 @_pg_port
 @_http_port
 def demo(data_directory: str | None, **flags: Any) -> None:
-    """Start a node with a sample shop, and print three things to try.
+    """Start a node with a sample shop, and print things to try.
 
     The node runs in the foreground until you press Ctrl-C.
     """
@@ -137,7 +166,7 @@ def demo(data_directory: str | None, **flags: Any) -> None:
         return f"\n{text}\nCtrl-C stops the node{'' if data_directory else ' and deletes its data'}."
 
     with contextlib.ExitStack() as stack:
-        flags["data_directory"] = data_directory or stack.enter_context(TemporaryDirectory(prefix="boreal-demo-"))
+        flags["data_directory"] = data_directory or stack.enter_context(TemporaryDirectory(prefix=DEMO_PREFIX))
         _serve(configuration.load(None, {"BOREAL_LOG_LEVEL": "warning", **os.environ}, flags), prepare)
 
 
@@ -221,10 +250,10 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         status = exit_status(error, is_member=config.is_member) if isinstance(error, NodeFatal) else EXIT_ERROR
         if status == EXIT_AGAIN:
             return status
-        if prepare is not None or sys.stderr.isatty():  # a person is reading, not a log collector
-            print_error(error)
+        if config.log_format == "json" or logs.goes_to_journal(os.environ, sys.stderr.fileno()):
+            logs.logger.critical("could not start: %s", explain(error))  # a log collector needs the severity
         else:
-            logs.logger.critical("could not start: %s", explain(error))
+            print_error(error)
         return status
     finally:
         asked.cancel()
@@ -307,7 +336,7 @@ def _errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
 def verify(
     data_directory: str, cluster: bool, address: str | None, key: Path | None, tables: bool, as_json: bool
 ) -> None:
-    """Check a stopped node's data, or a running cluster's ranges, for corruption.
+    """Check a stopped node or a running cluster for corruption.
 
     Verifies the journal, compares the storage view with a replay of the journal, and checks all indexes, constraints
     and row counts. The node must not be running. On a storage node, reads every range and checks its row counts.
@@ -333,7 +362,7 @@ def verify(
             report = verify_storage_node(directory)
         else:
             report = verify_directory(directory)
-    click.echo(json.dumps(report.to_dict()) if as_json else report.to_text())
+    click.echo(json.dumps(report.to_dict()) if as_json else f"directory: {directory}\n{report.to_text()}")
     sys.exit(0 if report.ok else 1)
 
 
@@ -435,18 +464,17 @@ def _fetch_status(url: str, ca: str | None) -> NodeStatus:
 def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     """Stop a running node after its open transactions have finished.
 
-    Sends SIGTERM to the node that uses the data directory and waits for it to exit.
+    Sends SIGTERM to the node that uses the data directory and waits for it to exit. Unlike `boreal sql` and
+    `boreal status`, the command does not look for a node elsewhere.
 
     Exit status: 0 if the node has stopped; 1 if no node is running or it did not stop in time.
     """
-    from deploy.data_directory import holder, wait_until_free
-
     directory = Path(data_directory)
     fields: dict[str, object] = {"stopped": False, "process": None}
     with _errors_as_json(as_json, fields):
         fields["process"] = process = holder(directory)
         if process is None:
-            raise CommandError(f"no node is running in {directory}", "Name the node's data directory with --data.")
+            raise NoNode(directory)
         os.kill(process, signal.SIGTERM)
         if not wait_until_free(directory, seconds_max):
             raise CommandError(

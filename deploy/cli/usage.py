@@ -95,7 +95,7 @@ def usage(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Print the DPUs and storage that a cluster has used, and their cost.
+    """Print a cluster's use of DPUs and storage, and their cost.
 
     \b
       boreal usage

@@ -248,11 +248,13 @@ RANGES_SHOWN = 20
 
 _LABELS = {
     "position": "storage view position",
-    "resident_bytes": "memory bytes",
+    "resident_bytes": "memory",
+    "journal_bytes": "journal size",
+    "replica_bytes": "size of replicas",
     "journal_begins": "oldest event position",
     "journal_begins_at": "oldest event time",
     "disk_ms": "fsync latency ms",
-    "disk_room_bytes": "disk bytes until full",
+    "disk_room_bytes": "disk space until full",
     "disk_full_in_seconds": "disk seconds until full",
     "refused_per_minute": "write conflicts per minute",
     "refused_for": "table with most conflicts",
@@ -270,12 +272,13 @@ _NOT_LISTED = ("cluster", "problems", "storage", "journal_fills_disk", "writes_r
 
 
 def _label(field: str) -> str:
-    return _LABELS.get(field, field.replace("_", " "))
+    return _LABELS.get(field, field.removesuffix("_bytes").replace("_", " "))
 
 
 def render(status: NodeStatus) -> RenderableType:
     """Render a status for the terminal: problems, the node's fields, and a table of members for a cluster."""
     from rich.console import Group
+    from rich.filesize import decimal
     from rich.table import Table
     from rich.text import Text
 
@@ -287,7 +290,7 @@ def render(status: NodeStatus) -> RenderableType:
     for name in status.__struct_fields__:
         value = getattr(status, name)
         if name not in _NOT_LISTED and value not in ("", None):
-            facts.add_row(_label(name), _shown(value))
+            facts.add_row(_label(name), decimal(value) if name.endswith("_bytes") else _shown(value))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     storage = _storage_tables(status.storage) if status.storage is not None else []
     cluster = status.cluster

@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import os
 import socket
 import ssl
 import time
@@ -48,6 +49,7 @@ from deploy.data.disk_space import DiskSpace
 from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
 from deploy.data_directory import (
+    LOCK_NAME,
     SCRATCH_PREFIX,
     lock,
     make_private,
@@ -189,6 +191,8 @@ class Node:
         began = time.perf_counter()
         access = load_access(config)
         journal_of, sql_of = _import_parts(config)
+        if not (context.hosted_as or (directory / LOCK_NAME).exists()):
+            await _check_ports(config)
         directory.mkdir(0o700, parents=True, exist_ok=True)
         context.disk.measure()  # the first write may need the space of the ballast file
         self._closing.enter_context(lock(directory))
@@ -480,6 +484,22 @@ def _import_parts(config: Config) -> tuple[type[JournalPart], Callable[..., SqlP
     from deploy.node.member_sql import MemberSql
 
     return Member, partial(MemberSql, limits=wire_limits(config))
+
+
+async def _check_ports(config: Config) -> None:
+    """Raise ConfigError if a port cannot be bound, so that a first start fails before it creates a database.
+
+    The ports are released again, because clients must be refused, not kept waiting, until the node can serve them.
+    """
+    addresses = {"http_port": (config.http_host, config.http_port)}
+    if config.runs_sql and not config.pg_port_shared and "LISTEN_FDS" not in os.environ:
+        addresses = {"pg_port": (config.pg_host, config.pg_port), **addresses}
+    if config.members:
+        addresses["peer_port"] = config.peer_address
+    for setting, (host, port) in addresses.items():
+        with naming(setting, port):
+            server = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
+        server.close()
 
 
 def _environment(config: Config, faults: Faults | None) -> Environment:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import shutil
 import signal
 import socket
@@ -187,7 +188,7 @@ def test_health_and_status(server: Server) -> None:
         assert report["ready"] is True
         assert report["sessions"] >= 1
         assert report["position"] >= 1
-        assert "uptime seconds" in boreal("status", "--url", url).stdout
+        assert re.search(r"uptime seconds.*\nmemory +[\d.]+ MB", boreal("status", "--url", url).stdout)
         metrics = get(server, "/metrics")[1]
     values = dict(line.rsplit(" ", 1) for line in metrics.splitlines() if not line.startswith("#"))
     assert float(values["boreal_view_position_total"]) == report["position"]
@@ -220,7 +221,8 @@ def test_port_taken(server: Server, setting: str, tmp_path: Path) -> None:
         "start", "--data", str(tmp_path / "d"), "--pg-port", ports["pg_port"], "--http-port", ports["http_port"]
     )
     assert done.returncode == 1
-    assert f"{setting} {ports[setting]}" in done.stderr
+    assert f"Error: {setting} {ports[setting]}: address already in use\nHint: " in done.stderr
+    assert not (tmp_path / "d").exists()
     assert "Traceback" not in done.stderr
 
 

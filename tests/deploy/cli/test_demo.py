@@ -40,7 +40,7 @@ def demo(*options: str) -> Iterator[str]:
             process.kill()
 
 
-def test_the_printed_commands_work() -> None:
+def test_the_printed_commands_work(tmp_path: Path) -> None:
     with demo() as printed:
         directory = Path(re.findall(r"data in (.*)\)", printed)[0])
         query, follow, change, travel = printed_commands(printed)
@@ -55,6 +55,14 @@ def test_the_printed_commands_work() -> None:
         (update,) = json.loads(event)["changes"]
         assert (update["before"]["price"], update["after"]["price"]) == ("89.00", "99.00")
         assert re.findall(r"\d+\.00", paste(travel).stdout) == ["99.00", "89.00"]
+        boreal = f"{sys.executable} -m deploy.cli"
+        assert "UPDATE products" in paste(f"{boreal} sql --data {directory} 'TABLE pg_stat_statements'").stdout
+        shown = paste(f"{boreal} history show --data {directory} --limit 1").stdout
+        assert re.search(r'update .* products .* {"id": 1}\n\(1 row\)', shown), shown
+        for command in ("drain", "member lead"):  # they name the demo, but must not choose it
+            done = paste(f"{boreal} {command}", directory=tmp_path)
+            assert done.returncode == 1
+            assert f"`boreal demo`, use --data {directory}\n" in done.stderr
         assert directory.exists()
     assert not directory.exists()
 

@@ -70,6 +70,7 @@ start --config junk | is a directory | Name a file
 start --config wrong.toml | pg_port: must be an integer, not a string | Correct the setting
 demo --pg-port 99999 | pg_port: must be an integer <= 65535 | Correct the setting
 verify --data missing | holds no journal | --data
+stop | No such command | `boreal drain`
 drain --data missing | no node is running | --data
 drain --data text | not a directory | Name a directory
 member lead --data missing | no node is running | `boreal start`
@@ -157,7 +158,9 @@ def test_an_error_says_what_is_wrong_and_what_to_do(case: str, ports: dict[str, 
 
 
 def test_a_node_that_cannot_start_logs_the_next_step(ports: dict[str, int], tmp_path: Path) -> None:
-    done = paste(f"{sys.executable} -m deploy.cli start --pg-port 0 --http-port {ports['web']}", directory=tmp_path)
+    command = f"BOREAL_LOG_FORMAT=json {sys.executable} -m deploy.cli start --pg-port 0 --http-port {ports['web']}"
+    done = paste(command, directory=tmp_path)
+    assert '"level":"critical"' in done.stderr
     assert done.returncode == 1
     assert f"http_port {ports['web']}: address already in use. Stop the program" in done.stderr
     assert not PYTHON_TEXT.search(done.stderr)
@@ -218,6 +221,12 @@ def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: py
     assert "report it" in output
     assert "KeyError" not in output
     assert "KeyError: 'absent'" in saved.read_text()
+
+
+def test_the_help_lists_every_command_once_with_its_whole_summary() -> None:
+    sections = CliRunner().invoke(main, ["--help"], terminal_width=60).output.partition("Run a database:")[2]
+    assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(main.commands)
+    assert "..." not in sections
 
 
 def test_every_command_reports_its_errors() -> None:
