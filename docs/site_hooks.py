@@ -7,6 +7,7 @@ DESIGN.md files too.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from pathlib import Path
@@ -29,3 +30,15 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     return Files(
         [*theme, *(File(path, str(ROOT), config.site_dir, config.use_directory_urls) for path in sorted(paths))]
     )
+
+
+def on_post_build(config: MkDocsConfig) -> None:
+    """Put the search's worker and index into its main script, because a page on disk may load neither from a file."""
+    directory = Path(config.site_dir, "search")
+    names = ("main.js", "lunr.js", "worker.js", "search_index.json")
+    main, lunr, worker, index = ((directory / name).read_text("utf-8") for name in names)
+    source = f"{lunr}\n{worker}\nfunction init() {{ data = {index}; onScriptsLoaded(); }}"
+    # Unpacking fails the build if a new release of MkDocs starts the worker differently.
+    before, after = main.split('new Worker(joinUrl(base_url, "search/worker.js"))')
+    inline = f"new Worker(URL.createObjectURL(new Blob([{json.dumps(source)}])))"
+    (directory / "main.js").write_text(before + inline + after, "utf-8")

@@ -131,9 +131,9 @@ def _settings_table(model: type[msgspec.Struct], command: click.Command) -> str:
     rows = []
     for name, default in msgspec.structs.asdict(model()).items():
         shown = ", ".join(default) if isinstance(default, tuple | dict) else default
-        flag = _code(flags[name]) if name in flags else ""
-        rows.append((_code(name), _kind(hints[name]), _code(shown), flag, meanings[name]))
-    return _table(("setting", "value", "default", "flag", "meaning"), rows)
+        flag = f" Flag: {_code(flags[name])}." if name in flags else ""
+        rows.append((_code(name), f"{meanings[name]}<br>Value: {_kind(hints[name])}. Default: {_code(shown)}.{flag}"))
+    return _table(("setting", "meaning"), rows)
 
 
 def settings_page() -> str:

@@ -50,6 +50,12 @@ def test_concurrent_blocks_lose_no_updates(boreal: Server) -> None:
         connection.execute("DROP TYPE do_kind")
 
 
+@pytest.mark.parametrize("sql", ["CREATE PROCEDURE p() LANGUAGE plpython3u AS 'pass'", "DO LANGUAGE plperl 'return'"])
+def test_the_optional_languages_of_postgresql_are_unsupported(boreal: Server, sql: str) -> None:
+    with boreal.connect() as connection, pytest.raises(psycopg.errors.FeatureNotSupported, match="LANGUAGE pl"):
+        connection.execute(sql)
+
+
 UNSUPPORTED = [
     "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
     "EXECUTE 'CREATE TEMP TABLE heir () INHERITS (t)'",

@@ -39,6 +39,7 @@ from frontend.session.state.prepared import PreparedStatement
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT, MODES
 from frontend.sql.binder.collations import field_collations
+from frontend.sql.ddl.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
@@ -328,7 +329,7 @@ class SessionRoutines:
         if language in ("c", "internal", "sql"):
             raise SqlError("0A000", f'language "{language}" does not support inline code execution')
         if language != "plpgsql":
-            raise SqlError("42704", f'language "{language}" does not exist')
+            raise language_error(language)
         routine = Routine(
             oid=0, name="inline_code_block", schema=0, kind="p", type=oids.VOID, language="plpgsql", body=node.body
         )

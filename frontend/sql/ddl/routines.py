@@ -41,6 +41,7 @@ _FAMILIES = (
 )
 """The polymorphic types that are resolved together. The first two of each can be inferred only from each other."""
 
+_OTHER_LANGUAGES = ("c", "internal", "plperl", "plperlu", "plpython3u", "pltcl", "pltclu")
 _FLAGS = {"strict": "is_strict", "security": "is_security_definer", "leakproof": "is_leakproof"}
 _PARALLEL: dict[str, Literal["s", "r", "u"]] = {"safe": "s", "restricted": "r", "unsafe": "u"}
 
@@ -48,6 +49,13 @@ _PARALLEL: dict[str, Literal["s", "r", "u"]] = {"safe": "s", "restricted": "r", 
 def invalid(message: str, position: int = 0, *, detail: str | None = None, hint: str | None = None) -> SqlError:
     """Return the error 42P13 for an invalid definition."""
     return SqlError("42P13", message, detail=detail, hint=hint, position=position or None)
+
+
+def language_error(language: str) -> SqlError:
+    """Return 0A000 for a language that comes with PostgreSQL, and 42704 for any other name."""
+    if language in _OTHER_LANGUAGES:
+        return unsupported(f"LANGUAGE {language}", hint="Routines can be written in SQL and PL/pgSQL.")
+    return SqlError("42704", f'language "{language}" does not exist')
 
 
 @as_generator
@@ -58,10 +66,8 @@ def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
     language = str(options.pop("language", "") or ("sql" if node.standard_body else "")).lower()
     if not language:
         raise invalid("no language specified")
-    if language in ("c", "internal"):
-        raise unsupported(f"LANGUAGE {language}", hint="Routines can be written in SQL and PL/pgSQL.")
     if language != "sql" and language != "plpgsql":
-        raise SqlError("42704", f'language "{language}" does not exist')
+        raise language_error(language)
     parameters = parameters_of(environment, node.parameters, node.kind)
     result, returns_set = _result(environment, node, parameters)
     body = options.pop("as", None)

@@ -3,9 +3,10 @@
 Pattern matching is in `pattern_matching`, to_char templates are in `date_formatting` and `number_formatting`, and bytea
 functions are in `binary_strings`.
 
-A text value is a Python str, so positions count characters and no function needs to decode. The database is UTF-8 with
-the C collation: lengths, chr and ascii use Unicode code points, but only ASCII letters have case. Result sizes are
-limited as in PostgreSQL: a result above 1 GiB raises 54000 before any memory is allocated.
+A text value is a Python str, so positions count characters and no function needs to decode. The database is UTF-8, so
+lengths, chr and ascii use Unicode code points. These are the functions for the C collation, in which only ASCII letters
+have case; `collated` has those for other collations. Result sizes are limited as in PostgreSQL: a result above 1 GiB
+raises 54000 before any memory is allocated.
 """
 
 from __future__ import annotations
