@@ -19,6 +19,9 @@ from storage.ranges.reports import Overview
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
+CLUSTER_STATUS = "cluster status"
+"""The kind of request for a member's `ClusterStatus`. Its body is 0."""
+
 
 class MemberStatus(msgspec.Struct, kw_only=True):
     """One member, as seen by the reporting node.
@@ -32,6 +35,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
         disk_ms: The member's recent fsync latency. None if unknown.
         is_disk_full: Whether only the member's reserve of disk space is left.
         region: The member's region label. Empty if unknown.
+        runs_sql: Whether the member is known to have the tables and to serve SQL.
     """
 
     name: str
@@ -48,6 +52,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     disk_ms: float | None = None
     region: str = ""
     is_disk_full: bool = False
+    runs_sql: bool = False
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):
@@ -83,6 +88,13 @@ class ClusterStatus(msgspec.Struct, kw_only=True):
     clock_distrusted: bool = False
 
 
+class GatewayStatus(msgspec.Struct):
+    """A stateless gateway that holds a lease. One that was killed keeps it until it expires."""
+
+    name: str
+    region: str
+
+
 class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     """The status of one node. `cluster` is None for a single node, a gateway and a storage node.
 
@@ -109,6 +121,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         gateways, gateway_load: On a host with `fork_gateways`, its gateway processes and `boreal_gateway_load`.
         problems: Messages about conditions that need an operator's attention.
         storage: The key ranges and the storage nodes, if the cluster has any.
+        member_cluster: For a gateway or a storage node, the `cluster` of its `member`. None if that does not answer.
+        stateless_gateways: Those of all regions. A witness knows of none.
     """
 
     ready: bool
@@ -154,6 +168,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     problems: list[str] = []
     cluster: ClusterStatus | None = None
     storage: Overview | None = None
+    member_cluster: ClusterStatus | None = None
+    stateless_gateways: list[GatewayStatus] = []
 
 
 def cluster_status(
@@ -268,7 +284,16 @@ _LABELS = {
     "clock_distrusted": "clock disagrees with members",
 }
 """Labels for the fields whose JSON names do not explain themselves."""
-_NOT_LISTED = ("cluster", "problems", "storage", "journal_fills_disk", "writes_refused", "disk_trend_seconds")
+_NOT_LISTED = (
+    "cluster",
+    "problems",
+    "storage",
+    "member_cluster",
+    "stateless_gateways",
+    "journal_fills_disk",
+    "writes_refused",
+    "disk_trend_seconds",
+)
 
 
 def _label(field: str) -> str:

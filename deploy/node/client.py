@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from deploy.data.view_consumer import WRITE_BEHIND_SECONDS
-from deploy.monitoring.status import NodeStatus
+from deploy.monitoring.status import CLUSTER_STATUS, ClusterStatus, NodeStatus
 from deploy.node.context import naming
 from deploy.node.journal_part import JournalPart
 from frontend.stream.retention import ask_needed_us
@@ -19,7 +19,7 @@ from journal.errors import BorealError
 from journal.event import Proposal, Verdict, Write
 from journal.proposals.transaction_ids import TRANSACTION_ID
 from journal.raft.listener import PeerListener
-from journal.remote.channel import Endpoint
+from journal.remote.channel import Body, Endpoint
 from journal.remote.client import JournalClient
 from storage.ranges.reports import OVERVIEW, Overview
 from storage.ranges.system_view import fetch_system_keys
@@ -135,10 +135,17 @@ class Client(JournalPart):
 
     async def fetch_ranges(self) -> Overview | None:
         """Return the key ranges and the state of the storage nodes, or None if no member answers."""
+        return await self._ask_member(OVERVIEW, Overview)
+
+    async def fetch_cluster(self) -> ClusterStatus | None:
+        """Return the state of all members, or None if no member answers."""
+        return await self._ask_member(CLUSTER_STATUS, ClusterStatus)
+
+    async def _ask_member(self, kind: str, reply_type: type[Body]) -> Body | None:
         channel = self.client.channel
         if channel is not None and self.client.has_quorum:
             with contextlib.suppress(ConnectionError):
-                return await channel.call(OVERVIEW, 0, Overview)
+                return await channel.call(kind, 0, reply_type)
         return None
 
     def describe(self, status: NodeStatus) -> None:

@@ -16,6 +16,7 @@ from deploy.admin.api import Control
 from deploy.admin.handlers import AdminHandlers
 from deploy.config import Config
 from deploy.monitoring import metrics
+from deploy.monitoring.metric_history import MetricHistory
 from deploy.node.file_limits import descriptor_limit, http_connections_max
 from frontend.access.memberships import LoggedIn
 from frontend.errors import SqlError
@@ -39,6 +40,7 @@ class Served(NodeState, metrics.Node, Protocol):
     """The parts of a node that the HTTP endpoints use."""
 
     sql: SqlPart | None
+    history: MetricHistory
 
     @property
     def view(self) -> StorageView | None:
@@ -78,7 +80,7 @@ class NodeHttpServer:
             self._streams = StreamEndpoint(sql.gateway, sql.gateway.stream, login, VERSION, sql.registry)
             routes += self._streams.routes
         browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
-        self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes)
+        self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes, history=node.history.points)
         if sql is not None:
             sql.gateway.http_connections = self._server.connections
         self.set_tls = self._server.set_tls

@@ -14,7 +14,7 @@ from storage.maintenance import maintain
 from storage.store import NEWEST
 
 if TYPE_CHECKING:
-    from deploy.monitoring.status import NodeStatus
+    from deploy.monitoring.status import ClusterStatus, NodeStatus
     from journal.errors import CorruptData
     from journal.event import Verdict, Write
     from journal.reads.barriers import ReadCallback
@@ -101,6 +101,10 @@ class JournalPart(ABC):
     @abstractmethod
     async def fetch_ranges(self) -> Overview | None:
         """Return the key ranges and the state of the storage nodes, or None if no member answers."""
+
+    async def fetch_cluster(self) -> ClusterStatus | None:
+        """Ask a member for the state of all members. Return None if none answers, or if this node is one itself."""
+        return None
 
     async def hand_over(self) -> None:  # noqa: B027 - only a member has something to hand over
         """Let other nodes take over before this one drains."""

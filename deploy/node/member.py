@@ -26,7 +26,7 @@ from deploy.data.retention import Limits, Retention
 from deploy.data.space_recovery import SpaceRecovery
 from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
 from deploy.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
-from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
+from deploy.monitoring.status import CLUSTER_STATUS, ClusterStatus, NodeStatus, cluster_status, utc_text
 from deploy.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.configuration import Peer
@@ -131,6 +131,7 @@ class Member(JournalPart):
         self.gateway_services = GatewayServices(replica, endpoint)
         context.closing.push_async_callback(endpoint.close)
         serve_system_keys(endpoint, view)
+        endpoint.serve(CLUSTER_STATUS, int, lambda channel, _, reply: reply(self._cluster_status()))
         limits = PlacementLimits(config.range_bytes_max, config.range_replicas, config.replica_lost_seconds)
         self.placer = Placer(
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
@@ -283,14 +284,21 @@ class Member(JournalPart):
             status.waiting_for = (
                 f"{', '.join(report.turned_away_by)} to accept {status.name} as a member (it may have been removed)"
             )
-        status.cluster = cluster_status(
-            report,
-            cluster=self.config.peer_cluster,
+        status.cluster = self._cluster_status()
+
+    def _cluster_status(self) -> ClusterStatus:
+        config, replica = self.config, self.replica
+        cluster = cluster_status(
+            replica.report(),
+            cluster=config.peer_cluster,
             now_us=self.context.environment.clock.wall_us(),
-            has_majority=readiness.has_majority,
+            has_majority=self.readiness is not None and self.readiness.has_majority,
             read_path=None,
         )
-        status.cluster.clock_distrusted = replica.reads.clock_watch.distrusted
+        cluster.clock_distrusted = replica.reads.clock_watch.distrusted
+        for each in cluster.members:
+            each.runs_sql = config.runs_sql if each.name == config.name else replica.transport.has_gateway_at(each.name)
+        return cluster
 
 
 def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:

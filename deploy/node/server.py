@@ -60,7 +60,8 @@ from deploy.data_directory import (
 from deploy.debug.node_state import Picture, capture_node_state
 from deploy.monitoring.diagnostics import NO_STORAGE_NODE, problems_of, storage_problems
 from deploy.monitoring.loop_lag import LoopLagMonitor
-from deploy.monitoring.status import NodeStatus, utc_text
+from deploy.monitoring.metric_history import MetricHistory, read_counters
+from deploy.monitoring.status import GatewayStatus, NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
 from deploy.node.client_tls import RENEWAL_CHECK_SECONDS, load_tls
 from deploy.node.context import NodeContext, load_module, naming
@@ -122,6 +123,7 @@ class Node:
         self.http_port = 0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
+        self.history = MetricHistory()
         self.memory = self._context.memory
         self._is_serving = False
         self._draining = False
@@ -241,6 +243,7 @@ class Node:
         if config.local_ca_directory is not None:
             context.spawn(self._renew_certificates())
         context.spawn(self.memory.run())
+        context.spawn(self.history.run(lambda: read_counters(journal.position, self.gateway)))
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
@@ -382,7 +385,13 @@ class Node:
 
     async def full_status(self) -> NodeStatus:
         """Return the status reported by `GET /status` and `boreal status`, for which a member may have to be asked."""
-        storage, status = await self.journal.fetch_ranges(), self.status()
+        from frontend.gateway.node_leases import live_gateways  # a node without SQL needs it only here
+
+        storage, member_cluster = await asyncio.gather(self.journal.fetch_ranges(), self.journal.fetch_cluster())
+        status = self.status()
+        status.member_cluster = member_cluster
+        if self.config.members and self.view is not None and not self.view.is_closed:
+            status.stateless_gateways = [GatewayStatus(row.name, row.region) for row in live_gateways(self.view)]
         if storage is not None and storage.nodes:
             status.storage = storage
             status.problems += storage_problems(storage)

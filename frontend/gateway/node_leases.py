@@ -127,11 +127,16 @@ def has_expired_leases(view: StorageView) -> bool:
     return any(view.snapshot - commit_ts > EXPIRY_SECONDS * 1e6 for _, _, commit_ts in _held(view))
 
 
-def gateways_in(view: StorageView, region: str) -> dict[str, Peer]:
-    """Return the addresses of the stateless gateways of a region, by name. Some may have died recently."""
+def live_gateways(view: StorageView) -> list[LeaseRow]:
+    """Return the rows of the stateless gateways whose leases have not expired. Some may have died recently."""
     held = sorted(_held(view), key=lambda each: each[2])  # a gateway that was killed and restarted has two rows
     rows = [row for _, row, commit_ts in held if view.snapshot - commit_ts < EXPIRY_SECONDS * 1e6]
-    return {row.name: row.peer for row in rows if row.region == region and row.peer is not None}
+    return list({(row.region, row.name): row for row in rows}.values())
+
+
+def gateways_in(view: StorageView, region: str) -> dict[str, Peer]:
+    """Return the addresses of the `live_gateways` of a region, by name."""
+    return {row.name: row.peer for row in live_gateways(view) if row.region == region and row.peer is not None}
 
 
 def gateway_formats(view: StorageView) -> dict[str, int]:

@@ -5,6 +5,7 @@
     GET /ready      200 if the node serves clients; 503 while it is draining, lacks disk space or has no quorum
     GET /status     the detailed status that `boreal status` prints, as one JSON object
     GET /metrics    Prometheus text format; the metrics are listed in deploy/monitoring/metrics.py
+                    With ?history, the last hour of the console's charts as JSON
     GET /v1/stream  the change stream (CDC), for authenticated clients; see `frontend.http.streams`
     POST /sql       one SQL statement or transaction; see `frontend.http.sql`
     GET /v2         the PostgreSQL protocol over a WebSocket
@@ -18,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 from urllib.parse import urlsplit
 
@@ -128,6 +129,7 @@ class HttpServer:
         metrics: The collector behind /metrics.
         browsers: The host names and origins to accept.
         routes: Additional routes to serve.
+        history: The points behind /metrics?history, which the node keeps current.
         keeps_alive: Whether a connection may carry more than one request.
     """
 
@@ -139,8 +141,10 @@ class HttpServer:
         browsers: BrowserPolicy,
         routes: Sequence[web.RouteDef],
         *,
+        history: Iterable[msgspec.Struct] = (),
         keeps_alive: bool = True,
     ) -> None:
+        self._history = history
         self._keeps_alive = keeps_alive
         self._browsers = browsers
         self._node = node
@@ -254,4 +258,6 @@ class HttpServer:
             await self._login.require_monitor(request)
         except HttpError as refusal:
             return refusal.response()
+        if "history" in request.query:  # not a path of its own, so that a proxy's rule for /metrics covers it
+            return web.Response(body=msgspec.json.encode(list(self._history)), content_type="application/json")
         return web.Response(body=generate_latest(self._registry), content_type="text/plain")

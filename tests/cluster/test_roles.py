@@ -124,6 +124,21 @@ def test_status_and_metrics(cluster: LocalCluster) -> None:
     assert "boreal_sessions" not in of_member | of_storage
 
 
+@pytest.mark.parametrize("name", ["n1", "s1", "g1"])
+def test_every_role_has_the_data_of_the_cluster_page(cluster: LocalCluster, name: str) -> None:
+    until(lambda: [each.name for each in status(cluster, name).stateless_gateways] == ["g1"])
+    found = status(cluster, name)
+    members = (found.cluster or found.member_cluster).members
+    assert [(each.name, each.region, each.runs_sql) for each in members] == [("n1", found.region, False)]
+
+    def has_recorded_a_commit() -> bool:
+        ask(cluster, "g1", "UPDATE notes SET n = 1 WHERE n = 1")
+        with urlopen(f"{cluster.node(name).url}/metrics?history") as answer:
+            return any(point["median_ms" if name == "g1" else "writes"] for point in msgspec.json.decode(answer.read()))
+
+    until(has_recorded_a_commit)
+
+
 def test_ranges_are_shown_to_monitors(cluster: LocalCluster) -> None:
     shown = "SELECT string_agg(concat_ws(' ', range_name, node_name, state), ',') FROM sys.ranges"
     assert ask(cluster, "g1", shown) == "1000-00000000 s1 serving"

@@ -500,7 +500,7 @@ def test_http_from_other_machines(server: Server, keys: Keys) -> None:
         assert [ask(server, keys, f"{base}/{path}") for base in (secure, plain)] == [200, 200]
     with administrator(server) as connection:
         connection.execute("grant pg_monitor to app, dana")
-    for path in ("status", "metrics"):
+    for path in ("status", "metrics", "metrics?history"):
         for login, status in (("", 401), ("paul:right", 403), ("mona:wrong", 401), ("mona:right", 200)):
             assert ask(server, keys, f"{secure}/{path}", login) == status, (path, login)
         assert ask(server, keys, f"{plain}/{path}", "mona:right") == 403

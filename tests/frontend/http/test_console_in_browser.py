@@ -9,6 +9,8 @@ from __future__ import annotations
 import csv
 import json
 import re
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -21,12 +23,14 @@ from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
+import msgspec
 import psycopg
 import pytest
 from psycopg import sql
 
 from deploy.cli.demo import load_shop
 from deploy.config import Config
+from deploy.monitoring.metric_history import Point
 from deploy.sandbox.local_cluster import LocalCluster
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import create_token
@@ -72,7 +76,6 @@ def open_console(browser: Browser) -> Iterator[Open]:
 def server() -> Iterator[Server]:
     with Server() as node:
         load_shop(node.data)
-        execute(node, "CREATE EXTENSION pg_stat_statements; ALTER ROLE ALL SET pg_stat_statements.track = 'top'")
         yield node
 
 
@@ -139,6 +142,8 @@ def test_control_characters_and_long_values(console: Console) -> None:
     console.page.get_by_role("gridcell").first.click()
     assert console.find("group", "Value").text_content() == "line one\nline two"
     console.inspect("query-control-characters")
+    console.run("SELECT " + "1 + " * 100 + "1")
+    assert console.page.locator(".cm-scroller").evaluate("editor => editor.scrollWidth <= editor.clientWidth")
 
 
 def test_completion_and_error_position(console: Console) -> None:
@@ -393,6 +398,7 @@ def test_history_and_undo(server: Server, console: Console) -> None:
     console.fill({"Row": ""})
     console.page.keyboard.press("Enter")
     execute(server, "INSERT INTO account SELECT generate_series(100, 400)")
+    expect(newest).to_contain_text(re.compile("Show more changes.*at least 200 changes, and may have many more"))
     console.click("Show older changes")
     expect(console.page.locator(".change")).to_have_count(7)
 
@@ -462,6 +468,47 @@ def test_no_password_is_sent_over_an_insecure_connection(browser: Browser) -> No
             console.sign_in({"Password or token": "secret"})
             console.shows("requires https://")
             assert sockets == []
+
+
+def test_the_charts_open_with_the_last_hour(console: Console) -> None:
+    points = [Point(5000 * step, 0, 11 if step < 360 else 22, 0, 0, 1 + step % 7, 9) for step in range(720)]
+    console.page.route(re.compile(r"/metrics\?history"), lambda route: route.fulfill(body=msgspec.json.encode(points)))
+    console.visit("Cluster")
+    chart = console.find("group", "Throughput")
+    expect(chart).to_contain_text("06:29:55This node22")
+    chart.locator(".u-over").hover(position={"x": 2, "y": 20})
+    expect(chart).to_contain_text(re.compile(r"05:30:\d\dThis node11"))
+    console.inspect("cluster-hour")
+
+
+def test_regions_roles_and_ranges(tmp_path: Path, open_console: Open) -> None:
+    cluster = LocalCluster.make(tmp_path, regions=1, witness=False, gateways=1, storage_nodes=1)
+    names = ["g1", "n1", "s1"]
+    try:
+        for name in names:
+            cluster.start(name)
+        cluster.wait_until_ready(names)
+        for name in ("s1", "n1", "g1"):
+            console = open_console(f"{cluster.node(name).url}/#cluster", "net::ERR_")
+            region = console.find("group", f"Region {cluster.node(name).region}")
+            expect(region.locator("strong")).to_have_text(names)
+            expect(region.locator(".badge")).to_have_text(["gateway", "leader", "storage node"])
+            expect(console.find("img", "1 of 1 range")).to_contain_text("serving")
+        cluster.kill("s1")
+        expect(console.find("img", "1 of 1 range")).to_contain_text("unreachable")
+        console.inspect("cluster-roles")
+        cluster.kill("n1")
+        console.shows("No member has reported its state")
+    finally:
+        cluster.stop()
+
+
+def test_the_documentation_is_searchable_on_disk(tmp_path: Path, open_console: Open) -> None:
+    subprocess.run(
+        [sys.executable, "-m", "mkdocs", "build", "-qd", tmp_path], cwd=Path(__file__).parents[3], check=True
+    )
+    site = open_console(f"{tmp_path.as_uri()}/search.html?q=console")
+    expect(site.page.locator("#mkdocs-search-results")).to_contain_text("The web console")
 
 
 def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:

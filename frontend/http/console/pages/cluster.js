@@ -1,4 +1,4 @@
-// The Cluster page: what GET /status and GET /metrics of this node report.
+// The Cluster page: what GET /status and GET /metrics?history of this node report.
 
 import { Chart } from "../chart.js";
 import { Badge, Card, Empty, Facts, Failure, Notice, Page, Table } from "../components.js";
@@ -9,58 +9,23 @@ import { SignIn } from "../sign_in.js";
 import { html, useMemo } from "../vendor/preact.js";
 
 const POLL_MS = 1000;
-const WINDOW_MS = 180_000;
-const GAP_MS = 5000;
+const CHARTS_POLL_MS = 5000;
+const HOUR_MS = 3_600_000;
 const OUTAGE = /has no leader|is not ready|cannot accept writes|cannot be read/;
 
-const rate = (name) => (increase, seconds) => increase(name) / seconds;
-
-/** Return a function that estimates a quantile of commit latency in milliseconds, as histogram_quantile does. */
-const latency = (quantile) => (increase, _seconds, names) => {
-  const rank = quantile * increase("boreal_commit_seconds_count");
-  let [low, below] = [0, 0];
-  for (const name of rank ? names.filter((each) => each.startsWith("boreal_commit_seconds_bucket")) : []) {
-    const [high, within] = [Number(name.split('"')[1]) || low, increase(name)];
-    if (within >= rank) return 1000 * (low + ((high - low) * (rank - below)) / (within - below));
-    [low, below] = [high, within];
-  }
-  return null;
-};
-
-const CHARTS = [
-  ["Throughput", "transactions per second", {
-    "This node": rate('boreal_transactions_total{outcome="committed"}'),
-    "Writes of all nodes": rate("boreal_view_position_total"),
-  }],
-  ["Commit latency", "milliseconds", { Median: latency(0.5), "99th percentile": latency(0.99) }],
-  ["Conflicts", "per second", {
-    "Errors 40001": rate('boreal_errors_total{sqlstate="40001"}'),
-    "Lock waits": rate("boreal_lock_waits_total"),
-  }],
+// Each series is a field of `Point` in deploy/monitoring/metric_history.py.
+const WRITES = { "Writes of all nodes": "writes" };
+const CHARTS = site.is_witness ? [["Throughput", "transactions per second", WRITES]] : [
+  ["Throughput", "transactions per second", { "This node": "transactions", ...WRITES }],
+  ["Commit latency", "milliseconds", { Median: "median_ms", "99th percentile": "p99_ms" }],
+  ["Conflicts", "per second", { "Errors 40001": "conflicts", "Lock waits": "lock_waits" }],
 ];
 
-async function load(account, previous) {
-  const [status, metrics] = await Promise.all(["/status", "/metrics"].map((path) => fetchText(account, path)));
-  const lines = [...metrics.matchAll(/^(boreal_.*) (\S+)$/gm)];
-  const values = new Map(lines.map(([, name, value]) => [name, Number(value)]));
-  const atMs = Date.now();
-  const kept = previous?.samples.filter((sample) => sample.atMs > atMs - WINDOW_MS) ?? [];
-  return { status: JSON.parse(status), atMs, samples: [...kept, { atMs, values }] };
-}
-
-/** Return a chart's points. The line has a gap where the node did not respond, and none falls below 0 at a restart. */
-function pointsOf(samples, series) {
-  return samples.slice(1).map(({ atMs, values }, place) => {
-    const before = samples[place];
-    const increase = (name) => Math.max(0, (values.get(name) ?? 0) - (before.values.get(name) ?? 0));
-    const elapsedMs = atMs - before.atMs;
-    const measure = (each) => (elapsedMs > GAP_MS ? null : each(increase, elapsedMs / 1000, [...values.keys()]));
-    return [atMs, ...series.map(measure)];
-  });
-}
+const hasJournal = ({ kind }) => kind !== "gateway" && kind !== "storage node";
+const load = async (account) => ({ status: JSON.parse(await fetchText(account, "/status")), atMs: Date.now() });
 
 export function ClusterPage({ account, onAccount }) {
-  const { data, error } = usePolling((previous) => load(account, previous), [account], POLL_MS);
+  const { data, error } = usePolling(() => load(account), [account], POLL_MS);
   if (!account && error?.code === "28P01") return html`<${SignIn} onSignIn=${onAccount} />`;
   const status = data?.status;
   const subtitle = status && `As ${status.name} sees it. Version ${status.version}.`;
@@ -76,19 +41,21 @@ export function ClusterPage({ account, onAccount }) {
       ${data && html`
         <div class="stack ${error ? "stale" : ""}">
           ${!error && html`<${Health} status=${status} />`}
-          <${Members} status=${status} />
-          ${status.storage && html`<${Storage} ...${status.storage} />`}
-          ${!site.is_witness && html`<${Charts} ...${data} />`}
+          <${Charts} account=${account} isStale=${Boolean(error)} />
+          <${Regions} status=${status} />
+          ${status.storage && html`<${Ranges} ranges=${status.storage.ranges} />`}
           <${Figures} status=${status} />
         </div>`}
     <//>`;
 }
 
-function Health({ status: { problems = [], draining, cluster } }) {
+function Health({ status: { problems = [], draining, cluster, member, member_cluster } }) {
+  const lost = member_cluster?.members.filter((each) => each.voter && !each.connected && each.name !== member) ?? [];
   const all = [
     ...(cluster && !cluster.leader ? ["The cluster has no leader. Writes wait until one is elected."] : []),
     ...(draining ? ["This node is shutting down."] : []),
     ...problems,
+    ...lost.map(({ name }) => `Member ${name} cannot be reached from ${member}.`),
   ];
   return html`
     <div class="stack" role="status">
@@ -97,66 +64,107 @@ function Health({ status: { problems = [], draining, cluster } }) {
     </div>`;
 }
 
-function Members({ status }) {
-  const { cluster } = status;
-  const role = { frontend: "gateway", storage: "storage node" }[status.roles.join()];
-  const members = cluster?.members ?? [{ name: status.name, role: role ?? "single node" }];
-  const note = cluster
-    ? `Term ${cluster.term}. ${status.leader ? "" : "Only the leader knows the lag of the other members."}`
-    : role
-      ? `Connected to member ${status.member ?? "–"}. The leader is ${status.leader_name ?? "not known"}.`
-      : "One node, without replicas.";
-  const regionOf = (member) => (member.name === status.name ? status.region : member.region) || "Unknown region";
-  const regions = [...Map.groupBy(members, regionOf)].map(([region, members]) => html`
-    <div class="region" key=${region}>
-      <h3>${region}</h3>
-      ${members.map((member) => html`<${Member} key=${member.name} member=${member} status=${status} />`)}
+/** Draw a column for each region, with a row for each role that the cluster has. */
+function Regions({ status }) {
+  const { name, region, storage, stateless_gateways: gateways = [] } = status;
+  const cluster = status.cluster ?? status.member_cluster;
+  const isMember = hasJournal(status);
+  const members = cluster?.members ?? (isMember ? [{ name, region, role: "single node", runs_sql: true }] : []);
+  const hasTables = members.some((member) => member.runs_sql);
+  // A node that reaches no member still knows itself.
+  const itself = (kind) => (status.kind === kind ? [{ name, region, is_reachable: true }] : []);
+  const rows = [
+    ["SQL", Gateway, gateways.length ? gateways : itself("gateway")],
+    [hasTables ? "Members" : "Journal", Member, members],
+    ["Storage", StorageNode, storage?.nodes ?? itself("storage node")],
+  ].filter(([, , nodes]) => nodes.length);
+  const regionOf = (node) => (node.name === name ? region : node.region) || "Unknown region";
+  const byName = (one, other) => one.name.localeCompare(other.name, "en", { numeric: true });
+  const names = new Set([...members.toSorted(byName), ...rows.flatMap(([, , nodes]) => nodes)].map(regionOf));
+  const regions = [...names].map((each) => html`
+    <div class="region" key=${each} role="group" aria-label="Region ${each}">
+      <h3>${each}</h3>
+      ${rows.map(([role, Kind, all]) => {
+        const nodes = all.filter((node) => regionOf(node) === each).sort(byName);
+        return html`
+          <div class="role">
+            ${nodes.length > 0 && rows.length > 1 && html`<h4>${role}</h4>`}
+            ${nodes.map((node) => html`<${Kind} key=${node.name} node=${node} status=${status} cluster=${cluster} />`)}
+          </div>`;
+      })}
     </div>`);
+  const notes = [
+    cluster ? `Term ${cluster.term}.` : isMember ? "One node, without replicas." : "No member has reported its state.",
+    status.member && `Connected to member ${status.member}.`,
+    cluster && cluster.leader !== (status.member ?? name) && "Only the leader knows the lag of the other members.",
+  ];
   return html`
-    <${Card} title="Regions" note=${note}>
+    <${Card} title="Regions" note=${notes.filter(Boolean).join(" ")}>
       <div class="regions ${cluster && !cluster.leader ? "leaderless" : ""}">${regions}</div>
     <//>`;
 }
 
-function Member({ member, status }) {
-  const { cluster } = status;
-  const isOwn = member.name === status.name;
-  const isUp = isOwn || member.connected;
-  const isLeader = member.role === "leader";
-  const behind = isOwn && cluster ? cluster.committed_index - cluster.applied_index : member.entries_behind;
-  const items = [
-    isUp ? ["State", !isOwn ? "connected" : status.ready ? "ready (this node)" : "not ready"] : ["Role", member.role],
-    ["Disk fsync", duration(isOwn ? (status.disk_ms ?? 0) : isUp ? member.disk_ms : null)],
-    ...(cluster ? [
-      ["Lag", behind === null ? "–" : `${number(behind)} ${behind === 1 ? "entry" : "entries"}`],
-      ["Clock offset", duration(isOwn || member.clock_offset_us === null ? null : member.clock_offset_us / 1000)],
-      ["Address", `${member.host}:${member.port}`],
-    ] : []),
-  ];
+function NodeBox({ name, status, state, children }) {
   return html`
-    <div class="member ${!isUp ? "down" : isLeader ? "leader" : ""}" role="group" aria-label=${member.name}>
+    <div class="member ${{ unreachable: "down", leader: "leader" }[state] ?? ""}" role="group" aria-label=${name}>
       <header>
-        <strong>${member.name}</strong>
-        <${Badge} tone=${!isUp ? "bad" : isLeader ? "accent" : ""}>${isUp ? member.role : "unreachable"}<//>
+        <span><strong>${name}</strong>${name === status.name && html`<span class="muted"> (this node)</span>`}</span>
+        <${Badge} tone=${TONES[state]}>${state}<//>
       </header>
-      <${Facts} items=${items} />
+      ${children}
     </div>`;
 }
 
+const Gateway = ({ node, status }) => html`<${NodeBox} name=${node.name} status=${status} state="gateway" />`;
+
+function Member({ node, status, cluster }) {
+  const isOwn = node.name === status.name;
+  const isReporter = node.name === (status.member ?? status.name);
+  const isUp = isReporter || node.connected;
+  const behind = isReporter && cluster ? cluster.committed_index - cluster.applied_index : node.entries_behind;
+  const items = [
+    isUp ? ["State", !isOwn ? "connected" : status.ready ? "ready" : "not ready"] : ["Last state", node.role],
+    ...(node.runs_sql ? [["Roles", "SQL, journal, all tables"]] : []),
+    ["Disk fsync", duration(isOwn ? (status.disk_ms ?? 0) : isUp ? node.disk_ms : null)],
+    ...(cluster ? [
+      ["Lag", behind === null ? "–" : `${number(behind)} ${behind === 1 ? "entry" : "entries"}`],
+      ["Clock offset", duration(isReporter || node.clock_offset_us === null ? null : node.clock_offset_us / 1000)],
+      ["Address", `${node.host}:${node.port}`],
+    ] : []),
+  ];
+  return html`
+    <${NodeBox} name=${node.name} status=${status} state=${isUp ? node.role : "unreachable"}>
+      <${Facts} items=${items} />
+    <//>`;
+}
+
+/** Draw a storage node with a bar of all ranges in key order, in which those with a replica here are filled. */
+function StorageNode({ node, status }) {
+  const ranges = status.storage?.ranges ?? [];
+  const replicas = ranges.flatMap((range, place) => range.replicas.filter((each) => each.node === node.name).map(
+    ({ state }) => html`
+      <rect class=${TONES[state]} x=${place + 0.04} width="0.92" height="1">
+        <title>${range.name} ${range.begins_in}: ${size(range.size_bytes)}, ${state}</title>
+      </rect>`,
+  ));
+  const share = `${number(replicas.length)} of ${count(ranges.length, "range")}`;
+  const sizes = node.size_bytes === null ? "–" : `${bytes(node.size_bytes)} used, ${bytes(node.disk_free_bytes)} free`;
+  const state = !node.is_reachable ? "unreachable" : node.is_draining ? "draining" : "storage node";
+  return html`
+    <${NodeBox} name=${node.name} status=${status} state=${state}>
+      ${ranges.length > 0 && html`
+        <svg class="ranges" role="img" aria-label=${share} viewBox="0 0 ${ranges.length} 1" preserveAspectRatio="none">
+          ${replicas}
+        </svg>
+        <${Facts} items=${[[share, sizes]]} />`}
+    <//>`;
+}
+
 const RANGES_MAX = 100;
-const TONES = { unreachable: "bad", building: "accent", leaving: "accent", draining: "accent" };
+const TONES = { unreachable: "bad", leader: "accent", building: "warning", leaving: "warning", draining: "warning" };
 const size = (value) => (value === null ? "unknown" : bytes(value));
 
-function Storage({ nodes, ranges }) {
-  const stateOf = (node) => (!node.is_reachable ? "unreachable" : node.is_draining ? "draining" : "up");
-  const nodeColumns = [
-    ["Node", (node) => node.name],
-    ["Region", (node) => node.region],
-    ["State", (node) => html`<${Badge} tone=${TONES[stateOf(node)]}>${stateOf(node)}<//>`],
-    ["Replicas", (node) => number(node.replicas), "number"],
-    ["Size", (node) => size(node.size_bytes), "number"],
-    ["Disk free", (node) => size(node.disk_free_bytes), "number"],
-  ];
+function Ranges({ ranges }) {
   const replica = ({ node, state }) => html`
     <${Badge} tone=${TONES[state]}>${state === "serving" ? node : `${node} ${state}`}<//>${" "}`;
   const rangeColumns = [
@@ -169,22 +177,25 @@ function Storage({ nodes, ranges }) {
   const shown = ranges.toSorted((one, other) => isAtRest(one) - isAtRest(other)).slice(0, RANGES_MAX);
   const note = `${count(ranges.length, "range")}${shown.length < ranges.length ? ". sys.ranges lists them all." : ""}`;
   return html`
-    <${Card} title="Storage nodes">
-      <${Table} label="Storage nodes" columns=${nodeColumns} rows=${nodes} keyOf=${(node) => node.name} />
-    <//>
     <${Card} title="Ranges" note=${note}>
       <${Table} label="Ranges" columns=${rangeColumns} rows=${shown} keyOf=${(range) => range.name} />
     <//>`;
 }
 
-function Charts({ samples, atMs }) {
-  const points = useMemo(() => CHARTS.map(([, , series]) => pointsOf(samples, Object.values(series))), [samples]);
-  const range = [Math.min(samples[0].atMs, atMs - 30_000), atMs];
+/** Draw the last hour, or the time since the node started. If `isStale`, the page already shows the failure. */
+function Charts({ account, isStale }) {
+  const { data, error } = usePolling(
+    () => fetchText(account, "/metrics?history").then(JSON.parse), [account], CHARTS_POLL_MS,
+  );
+  const pointsOf = (fields) => (data ?? []).map((point) => [point.at_ms, ...fields.map((field) => point[field])]);
+  const points = useMemo(() => CHARTS.map(([, , series]) => pointsOf(Object.values(series))), [data]);
+  const endMs = data?.at(-1)?.at_ms ?? Date.now();
+  const range = [Math.max(endMs - HOUR_MS, Math.min(data?.[0]?.at_ms ?? endMs, endMs - 60_000)), endMs];
   const cards = CHARTS.map(([title, unit, series], place) => html`
     <${Card} title=${title} note=${unit}>
       <${Chart} title=${title} labels=${Object.keys(series)} points=${points[place]} range=${range} />
     <//>`);
-  return html`<div class="cards">${cards}</div>`;
+  return html`<${Failure} error=${isStale ? null : error} /><div class="cards">${cards}</div>`;
 }
 
 function fullIn(seconds) {
@@ -208,10 +219,11 @@ function Figures({ status }) {
   return html`
     <div class="cards">
       <${Card} title="This node"><${Facts} items=${node} /><//>
-      <${Card} title="Journal"><${Facts} items=${journal} /><//>
-      <${Card} title="Backups">
-        ${status.backup_at ? html`<${Facts} items=${[["Complete up to", status.backup_at]]} />` : html`
-          <${Empty} title="None from this node"><p>Start one with <code>boreal backup</code>.</p><//>`}
-      <//>
+      ${hasJournal(status) && html`
+        <${Card} title="Journal"><${Facts} items=${journal} /><//>
+        <${Card} title="Backups">
+          ${status.backup_at ? html`<${Facts} items=${[["Complete up to", status.backup_at]]} />` : html`
+            <${Empty} title="None from this node"><p>Start one with <code>boreal backup</code>.</p><//>`}
+        <//>`}
     </div>`;
 }

@@ -124,10 +124,13 @@ function Transaction({ changes, isCut, onUndo, onRow }) {
       ${rows}
       ${shown.length < changes.length && html`
         <button class="link more" onClick=${() => setIsOpen(true)}>
-          Show ${count(changes.length - shown.length, "more change")}
+          Show ${isCut ? "more changes" : count(changes.length - shown.length, "more change")}
         </button>`}
-      ${isCut && shown.length === changes.length && html`
-        <p class="muted more">This transaction may have further changes. Filter by table or row to find them.</p>`}
+      ${isCut && html`
+        <p class="muted more">
+          This transaction has at least ${count(changes.length, "change")}, and may have many more. Undo reverses all of
+          them. Filter by table or row to find the others.
+        </p>`}
     </article>`;
 }
 

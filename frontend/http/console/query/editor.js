@@ -40,6 +40,7 @@ export class Editor {
       cm.lineNumbers(),
       cm.placeholder("SELECT …"),
       cm.syntaxHighlighting(COLORS),
+      cm.EditorView.lineWrapping,
       cm.EditorView.contentAttributes.of({ "aria-label": "SQL", tabindex: "0" }),
       cm.EditorView.updateListener.of((update) => update.docChanged && onChange(update.state.doc.toString())),
       cm.EditorView.domEventHandlers({ beforeinput: typeOverSelection }),
