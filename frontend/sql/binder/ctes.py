@@ -42,8 +42,6 @@ def bind_with(query: Query, node: ast.With) -> None:
                 position=table.position or None,
             )
         entry = CommonTableEntry(query.binding.new_id(), table.name, table, enclosing=query.binding.common_table)
-        # An outer query evaluates the aggregates over its columns, even those written in an unreferenced WITH query.
-        entry.may_run = _has_columns_in_scope(query) or not isinstance(table.query, ast.Select)
         if not node.recursive:
             _bind_entry(query, entry)
         query.common_tables[table.name] = entry
@@ -51,10 +49,6 @@ def bind_with(query: Query, node: ast.With) -> None:
         for entry in list(query.common_tables.values()):
             if entry.definition is None:
                 _bind_entry(query, entry)
-
-
-def _has_columns_in_scope(query: Query | None) -> bool:
-    return query is not None and (bool(query.namespace) or _has_columns_in_scope(query.parent))
 
 
 def wrap_with(query: Query, plan: logical.Plan) -> logical.Plan:
@@ -315,8 +309,6 @@ def bind_reference(
         )
     if is_inside:
         entry.self_reference = query
-    else:
-        entry.may_run = True
     alias = item.alias.name if item.alias is not None else item.relation.name
     shapes = query.binding.shapes
     columns = []

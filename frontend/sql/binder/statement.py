@@ -55,7 +55,6 @@ class CommonTableEntry:
     Attributes:
         columns: None until the query is bound. While the recursive term of a WITH RECURSIVE is being bound, the columns
             of the non-recursive term.
-        may_run: False while it is certain that no part of the query runs, so that it needs no privileges.
         self_reference: The query level whose FROM clause contains the recursive reference, if there is one.
         returning: Whether the query returns rows. An INSERT without RETURNING does not.
         order: Increases as entries finish binding, so that an entry is evaluated after those it refers to.
@@ -67,7 +66,6 @@ class CommonTableEntry:
     node: ast.CommonTable
     columns: tuple[logical.Column, ...] | None = None
     state: Literal["unbound", "binding", "bound"] = "unbound"
-    may_run: bool = True
     self_reference: Query | None = None
     returning: bool = True
     order: int = 0
@@ -266,7 +264,7 @@ class StatementBinding:
         self.view_depth = 0
         self.acting_role: int | None = None
         self.common_table: CommonTableEntry | None = None
-        self._privileges: list[tuple[RequiredPrivileges, CommonTableEntry | None]] = []
+        self._privileges: list[RequiredPrivileges] = []
         self.functions: set[int] = set()
         self.constraints: set[int] = set()
         self.row_fields: set[tuple[int, int]] = set()
@@ -402,7 +400,7 @@ class StatementBinding:
         privileges = RequiredPrivileges(
             relation, self.acting_role, privilege_codes, self.view_depth + level.depth, written_through
         )
-        self._privileges.append((privileges, self.common_table))
+        self._privileges.append(privileges)
         return privileges
 
     def check_unrestricted(self, view: View) -> None:
@@ -417,13 +415,10 @@ class StatementBinding:
     def required_privileges(self) -> tuple[RequiredPrivileges, ...]:
         """Return the privileges required for each relation reference, in order, once the whole statement is bound.
 
-        A reference needs none if it is in the text of a WITH query that never runs.
+        No reference is exempt, not even in an unreferenced WITH query. That stays in the plan, where an outer
+        aggregate, DuckDB or the estimates of EXPLAIN can reveal its data.
         """
-        return tuple(
-            privileges
-            for privileges, within in self._privileges
-            if within is None or all(entry.may_run for entry in outward(within))
-        )
+        return tuple(self._privileges)
 
     @contextmanager
     def inside_view(self, name: str, view: View | None = None) -> Iterator[None]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.sql.ddl import names
@@ -80,8 +82,7 @@ def _inside(element: ast.Statement, schema: str) -> ast.Statement:
                     f"({schema})"
                 ),
             )
-        element.relation.schema = schema
-        return element
+        return replace(element, relation=replace(element.relation, schema=schema))  # Sessions share the parsed tree.
     if isinstance(element, ast.Grant):
         return element
     raise SqlError("0A000", "this kind of schema element is not supported")

@@ -27,17 +27,14 @@ WITH RECURSIVE t (n) AS (SELECT 1 UNION SELECT max(n) FROM (TABLE t) s) SELECT *
 CREATE ROLE recursive_reader;
 GRANT USAGE ON SCHEMA recursive_references TO recursive_reader;
 SET ROLE recursive_reader;
-WITH RECURSIVE t (n) AS (TABLE one UNION SELECT n + x FROM t, one WHERE n < 3) SELECT 1;
 WITH RECURSIVE t (n) AS (TABLE one UNION SELECT n + 1 FROM t WHERE n < 3) SELECT * FROM t;
 WITH RECURSIVE t (n) AS (SELECT 1 UNION SELECT n + x FROM t, one WHERE n < 3) SELECT * FROM t;
-WITH RECURSIVE t (n) AS (WITH w AS (TABLE one) SELECT 1 UNION TABLE t) SELECT * FROM t;
 WITH RECURSIVE t (n) AS (WITH w AS (TABLE one) SELECT 1 UNION SELECT x FROM t, w) SELECT * FROM t;
 -- A forward reference from an unreferenced query must not remove the privilege check of its target.
 WITH RECURSIVE unused AS (TABLE used), used AS (TABLE one) SELECT * FROM used;
 WITH RECURSIVE outside AS (WITH unused AS (TABLE used) SELECT 1), used AS (TABLE one) SELECT * FROM used, outside;
 WITH RECURSIVE unused AS (TABLE gone), gone AS (DELETE FROM one RETURNING x) SELECT 1;
 WITH unused AS (TABLE one) TABLE one;
-WITH unused AS (WITH used AS (TABLE one) TABLE used) SELECT 1;
 -- A reference from another WITH query is not a recursive reference, even while the recursive term is being bound.
 WITH RECURSIVE a (n) AS (TABLE one UNION SELECT n FROM a WHERE false AND EXISTS (TABLE b)), b AS (TABLE a) SELECT (TABLE b);
 WITH RECURSIVE a (n) AS (TABLE one UNION SELECT a.n FROM a, b), b AS (TABLE a) TABLE b;
