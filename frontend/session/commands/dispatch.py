@@ -385,7 +385,7 @@ def _begin_as_of(
         _value(client, argument, as_of.standalone_execution(client.context, ()), oid)
         for argument, oid in zip(node.arguments, planned.parameters, strict=True)
     ]
-    return planned, values
+    return client.statements.plan(prepared) or planned, values  # An argument may have changed the role.
 
 
 def _run_prepared(client: Client, planned: PlannedStatement, values: Sequence[Any]) -> Steps:

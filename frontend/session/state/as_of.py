@@ -133,7 +133,6 @@ def enter(context: SessionContext, snapshot: int, *, is_historical: bool = True)
     if context.block.in_block:
         context.set_setting("transaction_read_only", "on", True)
     context.block.as_of = snapshot
-    context.block.is_used = True
     context.block.begin_at_snapshot(snapshot, is_historical=is_historical)
 
 

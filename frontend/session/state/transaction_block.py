@@ -570,10 +570,13 @@ class TransactionBlock:
     def forget_unused_transaction(self) -> bool:
         """Forget a transaction that was begun only to parse or plan, so that the next can choose its own snapshot.
 
-        Return False, and keep the transaction, if it must be ended properly: the check of a literal's domain can write.
+        Return False, and keep the transaction, if it must be ended properly: the check of a literal's domain can write,
+        or open a cursor.
         """
         transaction = self.transaction
-        if transaction is not None and (transaction.must_propose or transaction.locked_keys or self.draft is not None):
+        if transaction is not None and (
+            transaction.must_propose or transaction.locked_keys or self.draft is not None or self.oldest_cursor()
+        ):
             return False
         self.transaction, self.is_historical = None, False
         return True
@@ -593,7 +596,7 @@ class TransactionBlock:
         past = self._view.catalogs_at(snapshot).of(self.newest.catalog.database_oid)
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
-        self.is_historical = is_historical
+        self.is_historical, self.is_used = is_historical, True
         self.snapshot_catalog = past if self.temporary is None else self.temporary.overlay(past)
         self.transaction = _PastTransaction(
             self._store,

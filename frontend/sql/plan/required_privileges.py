@@ -213,6 +213,8 @@ def check_functions(context: Context, functions: Set[int], role: int | None = No
         check_author(context, (), functions)
         if function := first_with_effects(functions, is_rollback_only=context.is_rollback_only):
             raise read_only.refused(f"execute {function}")
+    if context.reads_history and (error := _old_definition_denial(context.principal, functions, context.catalog)):
+        raise error
     if functions.isdisjoint(restricted_functions(context.authority)) and not any(map(is_routine, functions)):
         return
     error = _function_denial(context.principal if role is None else Principal(context.authority, role), functions)
@@ -260,7 +262,12 @@ def history_denial(
         principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
         if not principal.is_superuser and not may_read(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
-    if snapshot.is_historical and not asking.reads_all_history and earlier_principal(asking, snapshot.catalog) is None:
+    return _old_definition_denial(asking, functions, snapshot.catalog) if snapshot.is_historical else None
+
+
+def _old_definition_denial(asking: Principal, functions: Set[int], past: Catalog) -> SqlError | None:
+    """Return the 42501 error if one of the functions prints definitions from a time when the role had no access."""
+    if not asking.reads_all_history and earlier_principal(asking, past) is None:
         names = [proc_by_oid(oid).name for oid in functions if not is_routine(oid)]
         if any(name.startswith("pg_get_") or name.endswith("_description") for name in names):
             return history_denied("schema", "pg_catalog")
@@ -362,11 +369,11 @@ def _has_history_of_policies(principal: Principal, table: Table) -> bool:
 
 
 def _has_moved_away(principal: Principal, one: RequiredPrivileges) -> bool:
-    """Check whether a relation that the statement names has since moved to a schema that the role may not use."""
+    """Check whether a relation has since moved to a schema that the role may not use."""
     then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
     if not (isinstance(then, Table | View | Sequence) and isinstance(now, Table | View | Sequence)):
         return False
-    return one.acting_role is None and now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
+    return now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
 
 
 def _may_read_superseded(
@@ -418,10 +425,7 @@ def _was_granted(principal: Principal, one: RequiredPrivileges, snapshot: Snapsh
     earlier, relation = earlier_principal(principal, snapshot.catalog), one.relation
     if earlier is None:
         return False
-    if (
-        one.acting_role is None
-        and isinstance(relation, Table | View)
-        and "U" not in earlier.schema_privileges(relation.schema)
-    ):
+    # A view's owner is not exempt, because a temporary or replaced view can be newer than the snapshot.
+    if isinstance(relation, Table | View) and "U" not in earlier.schema_privileges(relation.schema):
         return False
     return earlier.is_superuser or one.granted_to(earlier)

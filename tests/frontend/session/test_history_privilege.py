@@ -14,6 +14,7 @@ import socket
 import struct
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -80,8 +81,22 @@ def past_reads(query: str, place: int) -> list[str]:
 
 
 def assert_refused(connection: Connection, query: str, place: int) -> None:
-    for sql in past_reads(query, place):
-        with pytest.raises(InsufficientPrivilege):
+    wrapped = [f"BEGIN AS OF POSITION {place}; DO $do$BEGIN PERFORM q FROM ({query}) q; END$do$"]
+    # Temporary objects are newer than the snapshot, but visible in it.
+    for create, read in (
+        (f"CREATE TEMP VIEW wrapper AS SELECT q::text FROM ({query}) q", "TABLE wrapper"),
+        (
+            f"CREATE FUNCTION pg_temp.w() RETURNS text RETURN (SELECT max(q::text) FROM ({query}) q)",
+            "SELECT pg_temp.w()",
+        ),
+    ):
+        with suppress(psycopg.ProgrammingError):  # The query may be invalid in the present.
+            connection.execute(create.replace("CREATE", "CREATE OR REPLACE", 1))
+            wrapped.append(f"{read} AS OF POSITION {place}")
+    for sql in (*past_reads(query, place), *wrapped):
+        # A snapshot omits the temporary objects that depend on a newer table.
+        omitted = (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedFunction) if sql in wrapped[1:] else ()
+        with pytest.raises((InsufficientPrivilege, *omitted)):
             connection.execute(sql)
         connection.execute("ROLLBACK")
     with (
@@ -89,6 +104,7 @@ def assert_refused(connection: Connection, query: str, place: int) -> None:
         connection.cursor().copy(f"COPY ({query} AS OF POSITION {place}) TO STDOUT") as copy,
     ):
         list(copy)
+    connection.execute("DISCARD TEMP")
 
 
 GRANT = "GRANT SELECT ON t TO eve"
@@ -183,6 +199,31 @@ def test_a_new_role_does_not_see_earlier_definitions(admin: Connection) -> None:
     admin.execute("CREATE OR REPLACE VIEW v AS SELECT '' AS s; CREATE ROLE newcomer; SET ROLE newcomer")
     assert_refused(admin, "SELECT definition FROM pg_views", place)
     assert_refused(admin, "SELECT pg_get_viewdef('v')", place)
+    admin.execute("CREATE AGGREGATE pg_temp.shown(oid) (sfunc = oidlarger, stype = oid, finalfunc = pg_get_viewdef)")
+    for sql in ("DO $$BEGIN RAISE '%', pg_get_viewdef('v'); END$$", "SELECT pg_temp.shown('v'::regclass)"):
+        with pytest.raises(InsufficientPrivilege):
+            admin.execute(f"BEGIN AS OF POSITION {place}; {sql}")
+        admin.execute("ROLLBACK")
+
+
+def test_opening_a_schema_does_not_show_its_earlier_rows(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"CREATE SCHEMA closed; SET search_path = closed; {TABLE}; GRANT SELECT ON t TO eve")
+    place = position(admin)
+    admin.execute("DELETE FROM t; GRANT USAGE ON SCHEMA closed TO eve")
+    assert_refused(eve, "SELECT ssn FROM closed.t", place)
+
+
+@pytest.mark.parametrize("effect", ["INSERT INTO scratch SELECT", "OPEN c FOR TABLE t"])
+def test_planning_in_the_past_leaves_nothing_behind(admin: Connection, eve: Connection, effect: str) -> None:
+    admin.execute(
+        f"""{TABLE}; GRANT SELECT, HISTORY ON t TO eve; CREATE FUNCTION definer() RETURNS int SECURITY DEFINER RETURN 1;
+        CREATE FUNCTION f() RETURNS bool LANGUAGE plpgsql AS $$DECLARE c refcursor; BEGIN {effect}; RETURN true; END$$;
+        CREATE DOMAIN d AS int CHECK (f())"""
+    )
+    eve.execute("CREATE TEMP TABLE scratch ()")
+    with pytest.raises(psycopg.errors.ActiveSqlTransaction):
+        eve.execute(f"PREPARE p AS SELECT '{{1}}'::d[] AS OF POSITION {position(admin)}")
+    assert value(eve, "SELECT definer()") == 1
 
 
 def test_statistics_of_a_dropped_column_are_not_shown(admin: Connection, eve: Connection) -> None:
