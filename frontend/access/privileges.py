@@ -49,6 +49,8 @@ from storage.catalog.objects import (
     WRITE_ALL_DATA_ROLE_OID,
     AclEntry,
     CatalogObject,
+    Column,
+    Field,
     Index,
     Relation,
     Role,
@@ -366,6 +368,14 @@ def is_secured(table: Table, principal: Principal) -> bool:
     if isinstance(role, Role) and role.bypass_rls:
         return False
     return table.row_security_forced or not principal.owns(table)
+
+
+def has_lost_values(then: Iterable[Column | Field], now: Iterable[Column | Field]) -> bool:
+    """Check whether a later version of some columns has dropped one of them, or an attribute at any depth."""
+    return any(
+        not old.dropped and (new.dropped or has_lost_values(old.fields, new.fields))
+        for old, new in zip(then, now, strict=False)
+    )
 
 
 def may_reveal_values(principal: Principal, table: Table, columns: Iterable[int]) -> bool:

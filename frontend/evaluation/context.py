@@ -86,8 +86,8 @@ class Context(Protocol):
         or at an older snapshot.
         """
 
-    def acting_as(self, role: int, schema: str = "", *, restricted: bool = False) -> AbstractContextManager[None]:
-        """Return a context manager that switches to `role` and searches `schema` before all other schemas.
+    def acting_as(self, role: int, *, restricted: bool = False) -> AbstractContextManager[None]:
+        """Return a context manager that switches to `role`.
 
         Objects that a statement creates inside the context belong to `role`, and SET ROLE is refused.
 
@@ -246,12 +246,12 @@ def plain_context(catalog: Catalog) -> Context:
 
 
 def steps_as(
-    context: Context, role: int, steps: Generator[Step, None, Result], schema: str = "", *, restricted: bool = False
+    context: Context, role: int, steps: Generator[Step, None, Result], *, restricted: bool = False
 ) -> Generator[Step, None, Result]:
     """Run a generator as `role`. The role is not held across yields, where an interruption may abandon a generator."""
     with closing(steps):
         while True:
-            with context.acting_as(role, schema, restricted=restricted):
+            with context.acting_as(role, restricted=restricted):
                 try:
                     step = next(steps)
                 except StopIteration as end:

@@ -653,7 +653,7 @@ class Gateway:
                 variables=variables,
                 principal=principal,
             )
-            snapshot = Snapshot(catalog, reads_history, self.view.last_known, variables is not None)
+            snapshot = Snapshot(catalog, context.catalog, reads_history, self.view.last_known, variables is not None)
             planned = self._plan_bound(context, principal, bound, snapshot, recording, runs=runs)
         planned.dependencies = recording.dependencies
         return planned
@@ -680,7 +680,7 @@ class Gateway:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
         error = history_denial(principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
-            refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)
+            refusing = refuse(plan(bound, catalog, self.statistics), error.message, error.sqlstate, error.hint)
             return PlannedStatement(bound, refusing, error.message)
         empty = next((one.relation.name for one in bound.required_privileges if _is_unpopulated(one.relation)), None)
         if empty is not None:

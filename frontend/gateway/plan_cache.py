@@ -132,7 +132,7 @@ class PlannedStatement:
         self.relations = bound.relations
         self.writes = bound.writes or bound.calls_routines
         self.changes_shared = bound.writes and any(
-            one.privilege_codes != {"r"} and not is_temporary(one.relation.oid) for one in bound.required_privileges
+            one.needed() != {"r"} and not is_temporary(one.relation.oid) for one in bound.required_privileges
         )
         sequence_calls = [item for item in walk(bound.plan) if _is_sequence_call(item)] if bound.volatile else []
         self.uses_sequences = bool(sequence_calls)

@@ -36,7 +36,7 @@ class Superuser:
         return Principal(authority, self.role_oid)
 
     @contextmanager
-    def acting_as(self, role: int, schema: str = "", *, restricted: bool = False) -> Iterator[None]:
+    def acting_as(self, role: int, *, restricted: bool = False) -> Iterator[None]:
         before, self.role_oid = self.role_oid, role
         try:
             yield

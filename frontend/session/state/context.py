@@ -81,7 +81,7 @@ class SessionContext:
     """
 
     __slots__ = (
-        "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
+        "_bytea_output", "_date_style", "_extra_float_digits", "_interval_style", "_path", "_path_key",
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
         "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role", "is_restricted",
@@ -119,7 +119,6 @@ class SessionContext:
         self._bytea_output = "hex"
         self._path: tuple[str, ...] = ()
         self._path_key: object = None
-        self._first_schema = ""
         self._acting_role = 0
         self._principal: Principal | None = None
         self.firing: list[TriggerData | None] = []
@@ -247,14 +246,14 @@ class SessionContext:
         return found
 
     @contextmanager
-    def acting_as(self, role: int, schema: str = "", *, restricted: bool = False) -> Iterator[None]:
-        before = self.role_oid, self._acting_role, self._first_schema, self.is_restricted
-        self.role_oid, self._acting_role, self._first_schema = role, role, schema
+    def acting_as(self, role: int, *, restricted: bool = False) -> Iterator[None]:
+        before = self.role_oid, self._acting_role, self.is_restricted
+        self.role_oid = self._acting_role = role
         self.is_restricted |= restricted
         try:
             yield
         finally:
-            self.role_oid, self._acting_role, self._first_schema, self.is_restricted = before
+            self.role_oid, self._acting_role, self.is_restricted = before
 
     @property
     def is_acting(self) -> bool:
@@ -377,7 +376,6 @@ class SessionContext:
             catalog.version,
             principal.catalog.version,
             self.role_oid,
-            self._first_schema,
             self.block.draft is not None and id(catalog),
         )
         if key != self._path_key:
@@ -389,7 +387,7 @@ class SessionContext:
 
         The temporary schema and pg_catalog come first unless the path lists them.
         """
-        names = [self._first_schema] if self._first_schema else []
+        names: list[str] = []
         for part in split_identifiers(self.settings.get("search_path") or "") or ():
             name = self.role_name(self.role_oid) if part == "$user" else part
             if name == "pg_temp" and catalog.temporary_schema is not None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.sql.ddl import names
@@ -48,8 +49,14 @@ def create_schema(
     draft = environment.draft
     acl, database = initial_acl(draft.catalog, "n", owner), draft.catalog.database_oid
     draft.put(Schema(oid=draft.new_oid(), name=name, owner=owner, acl=acl, database=database))
-    for element in sorted(node.elements, key=_execution_rank):
-        yield from steps_as(environment.context, owner, run(environment, _inside(element, name)), name)
+    if node.elements:
+        context = environment.context
+        # This must be the setting itself, so that the SET clause of a function that an element calls replaces it.
+        path = filter(None, [quote_identifier(name), (context.get_setting("search_path") or "").strip()])
+        with context.settings_undone():
+            context.set_setting("search_path", ", ".join(path), True)
+            for element in sorted(node.elements, key=_execution_rank):
+                yield from steps_as(context, owner, run(environment, _inside(element, name)))
     return "CREATE SCHEMA"
 
 

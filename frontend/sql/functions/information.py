@@ -147,7 +147,7 @@ def transaction_id(context: Context) -> int:
 
 @scalar("pg_get_userbyid(oid)", context=True)
 def pg_get_userbyid(context: Context, oid: int) -> str:
-    role = context.catalog.objects.get(oid)
+    role = context.authority.objects.get(oid)
     return role.name if isinstance(role, Role) else f"unknown (OID={oid})"
 
 

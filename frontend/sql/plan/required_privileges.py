@@ -16,7 +16,6 @@ even when nested in a view without that option.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.access.acl import HISTORY
@@ -24,6 +23,7 @@ from frontend.access.privileges import (
     Principal,
     denied,
     earlier_principal,
+    has_lost_values,
     history_denied,
     is_secured,
     object_kind,
@@ -43,6 +43,7 @@ from storage.catalog.objects import (
     Database,
     Role,
     Routine,
+    Schema,
     Sequence,
     Table,
     View,
@@ -229,7 +230,8 @@ class Snapshot(NamedTuple):
     """The snapshot that a statement reads, as needed for privilege checks.
 
     Attributes:
-        catalog: The catalog that the statement was bound against.
+        catalog: The catalog that the statement was bound against, which has the current routines and views.
+        stored: The catalog as it was at the snapshot.
         is_historical: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction
             began.
         last_known: Looks up an object by OID, and returns its current state or its state when it was dropped.
@@ -237,6 +239,7 @@ class Snapshot(NamedTuple):
     """
 
     catalog: Catalog
+    stored: Catalog
     is_historical: bool
     last_known: Callable[[int], CatalogObject | None]
     is_in_routine: bool = False
@@ -245,24 +248,21 @@ class Snapshot(NamedTuple):
 def history_denial(
     asking: Principal, required: Iterable[RequiredPrivileges], functions: frozenset[int], snapshot: Snapshot
 ) -> SqlError | None:
-    """Return the 42501 error if a role may not read the old data at `snapshot`, or None if it may.
+    """Return the error if a role may not use the old data at `snapshot`, or None if it may.
 
-    The check covers AS OF reads, and relations that were redefined after the snapshot. In general the role needs the
-    HISTORY privilege, or must already have had the required privileges at the snapshot. The caller must have checked
-    the current privileges with `denial_message`.
+    That is 42501 for AS OF, and 40001 for data that DDL has removed since an ordinary snapshot. In general the role
+    needs the HISTORY privilege, or must already have had access at the snapshot. The caller must have checked the
+    current privileges with `denial_message`.
     """
     if asking.is_superuser or (not snapshot.is_historical and snapshot.catalog.version == asking.catalog.version):
         return None
-    required = sorted(required, key=lambda one: one.depth)
-    may_read: Callable[[Principal, RequiredPrivileges, Snapshot], bool] = _may_read_past
     if not snapshot.is_historical:
-        below_view = any(one.acting_role is not None and _is_superseded(asking, one, snapshot) for one in required)
-        may_read = partial(_may_read_superseded, below_view=below_view)
-    for one in required:
+        return _superseded_denial(asking, required, snapshot)
+    for one in sorted(required, key=lambda one: one.depth):
         principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
-        if not principal.is_superuser and not may_read(principal, one, snapshot):
+        if not principal.is_superuser and not _may_read_past(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
-    return _old_definition_denial(asking, functions, snapshot.catalog) if snapshot.is_historical else None
+    return _old_definition_denial(asking, functions, snapshot.catalog)
 
 
 def _old_definition_denial(asking: Principal, functions: Set[int], past: Catalog) -> SqlError | None:
@@ -376,35 +376,51 @@ def _has_moved_away(principal: Principal, one: RequiredPrivileges) -> bool:
     return now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
 
 
-def _may_read_superseded(
-    principal: Principal, one: RequiredPrivileges, snapshot: Snapshot, *, below_view: bool
-) -> bool:
-    """Check whether a role may read a relation that may have been redefined after the snapshot.
+def _superseded_denial(
+    asking: Principal, required: Iterable[RequiredPrivileges], snapshot: Snapshot
+) -> SqlError | None:
+    """Return the error if newer grants, policies, views or routines could show a role data that DDL removed before.
 
-    A privilege granted after the snapshot must not expose a definition that was replaced before the grant.
-
-    Args:
-        below_view: The statement reads a superseded table as the owner of a view.
+    The asking role counts even below a view, because the view may have hidden that data at the snapshot.
     """
-    then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
-    if _has_moved_away(principal, one):
-        return False
-    if not (isinstance(then, Table | View) and isinstance(now, Table | View)):
-        return True
-    is_view = isinstance(then, View)
-    if not (below_view if is_view else _is_superseded(principal, one, snapshot)):
-        return True
-    is_replaced = is_view and then.version != now.version  # The snapshot has only a view's current query and ACL.
-    return HISTORY in principal.relation_privileges(now) or (not is_replaced and _was_granted(principal, one, snapshot))
+    doubtful: dict[int, str] = {}
+    for one in required:
+        principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
+        if _has_moved_away(principal, one):
+            return history_denied(object_kind(one.relation), one.relation.name)
+        if not _is_current_or_known(asking, one, snapshot):
+            doubtful[one.relation.oid] = one.relation.name
+    for oid, then in snapshot.stored.objects.items() if doubtful else ():
+        now = asking.catalog.objects.get(oid) or (snapshot.last_known(oid) if oid in doubtful else then)
+        if now is not then and _protection(now) != _protection(then):
+            message = f'could not serialize access due to a concurrent schema change of "{min(doubtful.values())}"'
+            return SqlError("40001", message, hint="Run the transaction again.")
+    return None
 
 
-def _is_superseded(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
-    """Check whether a statement reads rows or columns of a table that DDL has removed since the snapshot."""
-    then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
+def _protection(item: CatalogObject | None) -> object:
+    """Return the part of an object that can decide what a role sees."""
+    if not isinstance(item, Table):
+        return item if isinstance(item, Routine | View | Role | Schema | Database) else None
+    column_acls = {column.number: column.acl for column in item.columns if column.acl}
+    return item.owner, item.schema, item.acl, column_acls, item.row_security, item.row_security_forced, item.policies
+
+
+def _is_current_or_known(asking: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
+    """Check whether DDL has removed none of the data that a statement uses, or the role may read all of it anyway."""
+    then, now = one.relation, asking.catalog.objects.get(one.relation.oid)
+    if now is None and isinstance(then, Table | View):
+        return _may_read_dropped(asking, then, snapshot)
     if not (isinstance(then, Table) and isinstance(now, Table)):
-        return False
+        return True
     return (
-        then.storage != now.storage or _reads_dropped_column(one, now) or _has_lost_partition(principal, then, snapshot)
+        not (
+            then.storage != now.storage
+            or _reads_dropped_column(one, now)
+            or _has_lost_partition(asking, then, snapshot)
+        )
+        or HISTORY in asking.relation_privileges(now)
+        or (_was_granted(asking, one, snapshot) and not is_secured(then, Principal(snapshot.catalog, asking.role)))
     )
 
 
@@ -415,15 +431,19 @@ def _has_lost_partition(principal: Principal, then: Table, snapshot: Snapshot) -
 
 
 def _reads_dropped_column(one: RequiredPrivileges, now: Table) -> bool:
-    read = one.selected
-    if WHOLE_RELATION in read and isinstance(one.relation, Table):  # ctid is derived from the row key
-        read = read.union(one.relation.row_key)
-    return any(column.dropped and column.number in read for column in now.columns)
+    then, read = one.relation, one.selected
+    assert isinstance(then, Table)
+    if one.needed() != {"r"}:  # Constraints and their errors see the whole row.
+        return has_lost_values(then.columns, now.columns)
+    if WHOLE_RELATION in read:  # ctid is derived from the row key
+        read = read.union(then.row_key)
+    return has_lost_values(*[[each for each in table.columns if each.number in read] for table in (then, now)])
 
 
 def _was_granted(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
+    """Check whether a statement only reads a relation, and the role had the privileges for that at the snapshot."""
     earlier, relation = earlier_principal(principal, snapshot.catalog), one.relation
-    if earlier is None:
+    if earlier is None or one.needed() != {"r"}:
         return False
     # A view's owner is not exempt, because a temporary or replaced view can be newer than the snapshot.
     if isinstance(relation, Table | View) and "U" not in earlier.schema_privileges(relation.schema):

@@ -151,14 +151,14 @@ def schema_from_text(text: str, context: Context) -> int:
 
 def role_to_text(oid: int, context: Context) -> str | None:
     """Return the name of the role with this OID, or None."""
-    item = context.catalog.objects.get(oid)
+    item = context.authority.objects.get(oid)
     return quote_identifier(item.name) if isinstance(item, Role) else None
 
 
 def role_from_text(text: str, context: Context) -> int:
     """Return the OID of the role with this name. Raise 42704 if there is none."""
     name = split_name(text)[-1]
-    role = context.catalog.role(name)
+    role = context.authority.role(name)
     if role is None:
         raise SqlError("42704", f'role "{name}" does not exist')
     return role.oid

@@ -95,7 +95,7 @@ def assert_refused(connection: Connection, query: str, place: int) -> None:
             wrapped.append(f"{read} AS OF POSITION {place}")
     for sql in (*past_reads(query, place), *wrapped):
         # A snapshot omits the temporary objects that depend on a newer table.
-        omitted = (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedFunction) if sql in wrapped[1:] else ()
+        omitted = (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedObject) if sql in wrapped[1:] else ()
         with pytest.raises((InsufficientPrivilege, *omitted)):
             connection.execute(sql)
         connection.execute("ROLLBACK")
@@ -294,7 +294,25 @@ def test_an_open_transaction_cannot_use_a_new_grant_on_a_dropped_column(admin: C
     admin.execute(TABLE)
     eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
     admin.execute(f"ALTER TABLE t DROP ssn; {GRANT}")
-    with pytest.raises(InsufficientPrivilege):
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        eve.execute("TABLE t")
+    eve.execute("ROLLBACK")
+
+
+def test_a_refresh_does_not_disturb_the_readers_of_a_view(admin: Connection, eve: Connection) -> None:
+    admin.execute("CREATE MATERIALIZED VIEW m AS SELECT 1 a; CREATE VIEW v AS TABLE m; GRANT SELECT ON v TO eve")
+    eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    admin.execute("REFRESH MATERIALIZED VIEW m; CREATE TABLE other ()")
+    assert value(eve, "TABLE v") == 1
+    eve.execute("ROLLBACK")
+
+
+def test_a_former_owner_cannot_read_a_dropped_table(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; ALTER TABLE t OWNER TO eve")
+    eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    admin.execute("ALTER TABLE t OWNER TO staff")
+    admin.execute("DROP TABLE t")
+    with pytest.raises(psycopg.errors.SerializationFailure):
         eve.execute("TABLE t")
     eve.execute("ROLLBACK")
 
