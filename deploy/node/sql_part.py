@@ -124,6 +124,7 @@ class SqlPart(ABC):
         self._usage_saver = UsageSaver(gateway.usage)
         gateway.statement_statistics.load(context.directory / STATEMENTS_NAME)
         gateway.watchdog = self._watch(gateway.workers)
+        context.closing.callback(gateway.index_builds.stop)  # before the watchdog and the workers
         self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
         self._job_lease: JobLease | None = None
         if journal.endpoint is not None:

@@ -219,13 +219,13 @@ class _PlainContext:
     extra_float_digits = 1
     bytea_output = "hex"
     search_path = ("pg_catalog",)
-    reads_history = False
+    reads_history = is_read_only_session = False
     firing = ()
 
-    def __init__(self, catalog: Catalog | None = None) -> None:
+    def __init__(self, catalog: Catalog | None = None, role: int = BOOTSTRAP_ROLE_OID) -> None:
         if catalog is not None:
             self.catalog = self.authority = self.definitions = catalog
-            self.principal = Principal(catalog, BOOTSTRAP_ROLE_OID)
+            self.principal = Principal(catalog, role)
 
     def __getattr__(self, name: str) -> object:
         if name.startswith("_"):
@@ -233,16 +233,29 @@ class _PlainContext:
         raise SqlError("0A000", f"the {name.replace('_', ' ')} is not available outside a session")
 
 
+class StreamContext(_PlainContext):
+    """A plain context that formats stored values of any size in the node. It must not evaluate expressions."""
+
+
 PLAIN_CONTEXT = cast("Context", _PlainContext())
 """The context for converting values outside a session. Accessing anything but its fixed settings raises 0A000."""
 
 
-def plain_context(catalog: Catalog) -> Context:
+def plain_context(catalog: Catalog, role: int = BOOTSTRAP_ROLE_OID) -> Context:
     """Return a context for evaluating immutable stored expressions outside a session.
 
     It provides fixed settings and name lookup in `catalog`. Accessing anything else raises 0A000.
+
+    Args:
+        role: OID of the role whose privileges apply. A node that evaluates a table's expressions must pass its owner,
+            because a domain's CHECK can call any function.
     """
-    return cast("Context", _PlainContext(catalog))
+    return cast("Context", _PlainContext(catalog, role))
+
+
+def stream_context(catalog: Catalog) -> Context:
+    """Return a `StreamContext` that looks up names in `catalog`."""
+    return cast("Context", StreamContext(catalog))
 
 
 def steps_as(
@@ -260,5 +273,5 @@ def steps_as(
 
 
 def is_plain(context: Context) -> bool:
-    """Check whether a context is outside any session, and therefore has no role."""
+    """Check whether a context is outside any session, and therefore has no client."""
     return isinstance(context, _PlainContext)

@@ -26,6 +26,11 @@ checking its foreign keys. The scan starts over after a restart, on another node
 **Failures.** Any error discards the batch, and a new transaction records it in the job. If that fails too, the job
 releases its locks and its slot, and a later poll starts it again.
 
+**Interruption.** A cancel request discards the running batch, even within a row. So does a poll which finds that the
+job is obsolete, or that DDL is queued for the batch's locks on this node.
+
+**Privileges.** Expressions are evaluated as the table's owner.
+
 **Pacing.** A batch is limited in rows and bytes, its steps run with background pacing (`journal.pacing`), and its
 COMMIT is small enough not to delay other commits.
 """
@@ -152,13 +157,15 @@ class _Work:
     """The state of a job that this node is running."""
 
     __slots__ = (
-        "batch_rows_max", "entries", "index", "is_cancelled", "is_parked", "made_for", "meter", "steps",
-        "transaction", "validation",
+        "batch_rows_max", "entries", "index", "is_cancelled", "is_computing", "is_parked", "made_for", "meter",
+        "step", "steps", "transaction", "validation",
     )  # fmt: skip
 
     def __init__(self, index: int) -> None:
         self.index = index
         self.steps: Steps
+        self.step: _MeteredStep
+        self.is_computing = False  # in `_advance`, so there is no proposal or lock request to withdraw
         self.meter = Meter()
         self.is_parked = False
         self.is_cancelled = False
@@ -182,8 +189,10 @@ class _MeteredStep(waiting.Job):
 
     def wait_for_read(self, pending: waiting.Pending) -> None:
         self._meter.stop()
-        super().wait_for_read(pending)
-        self._meter.start(thread_time)
+        try:
+            super().wait_for_read(pending)
+        finally:
+            self._meter.start(thread_time)
 
 
 class IndexBuilds:
@@ -212,6 +221,7 @@ class IndexBuilds:
         # by index OID: (commit timestamp of the job row, monotonic time when first seen)
         self._seen: dict[int, tuple[int, float]] = {}
         self._poll_from = b""
+        self._is_stopped = False
         self.leads: Callable[[], bool] = lambda: True
         self.run_in_background: Callable[[Callable[[], None]], object] = _soon
         self.later: Callable[[float, Callable[[], None]], object] = _later
@@ -243,6 +253,8 @@ class IndexBuilds:
     def poll_job(self, stored: StoredJob) -> None:
         """Start the job if this node should run it, or delete its record if that has expired."""
         job, commit_ts = stored
+        if job.is_over or self._is_dropped(job) or self._blocks_ddl(job):
+            self._interrupt(job.index)
         if job.is_over:
             self._seen.pop(job.index, None)
             self._forget(job, commit_ts)
@@ -255,9 +267,36 @@ class IndexBuilds:
 
     def cancel(self, index: int) -> None:
         """Cancel the job for the index with this OID, regardless of which node is running it."""
+        self._interrupt(index)
         work = self._works.get(index) or self._begin(index)
         work.is_cancelled = True
         self._wake(work)
+
+    def stop(self) -> None:
+        """Discard the running batches and start no others. The jobs continue after a restart, or on another node."""
+        self._is_stopped = True
+        for index in list(self._works):
+            self._interrupt(index)
+
+    def _interrupt(self, index: int) -> None:
+        """Discard the batch that this node is computing for a job, if any. A single row can take arbitrarily long."""
+        work = self._works.get(index)
+        if work is not None and work.is_computing and not work.is_cancelled:
+            work.step.cancel()
+            work.steps.close()
+            self._stepped(work, None, StopIteration())
+
+    def _blocks_ddl(self, job: Job) -> bool:
+        work = self._works.get(job.index)
+        transaction = None if work is None else work.transaction
+        return transaction is not None and any(oid in _locks_of(transaction).queues for oid in transaction.dependencies)
+
+    def _is_dropped(self, job: Job) -> bool:
+        catalog = self._node.view.catalogs.of(job.database)
+        found = None if catalog is None else catalog.objects.get(job.table if job.constraint else job.index)
+        if isinstance(found, Table):
+            return all(each.oid != job.constraint for each in found.constraints)
+        return found is None
 
     def _is_mine(self, job: Job) -> bool:
         if job.node == self._node.node_id or (
@@ -292,9 +331,12 @@ class IndexBuilds:
         return work
 
     def _step(self, work: _Work) -> None:
+        if self._is_stopped or self._works.get(work.index) is not work:  # interrupted between two steps
+            return
         work.is_parked = False
         work.meter.start(thread_time)
-        _MeteredStep(work.meter, partial(next, work.steps), partial(self._stepped, work)).resume()
+        work.step = _MeteredStep(work.meter, partial(next, work.steps), partial(self._stepped, work))
+        work.step.resume()
 
     def _stepped(self, work: _Work, seconds: float | None, error: BaseException | None) -> None:
         work.meter.stop()
@@ -336,7 +378,11 @@ class IndexBuilds:
                 work.transaction.restart(self._node.view.snapshot)
             transaction = work.transaction
             try:
-                job = yield from self._advance(failures.get(found, job), transaction, work)
+                work.is_computing = True
+                try:
+                    job = yield from self._advance(failures.get(found, job), transaction, work)
+                finally:
+                    work.is_computing = False
                 if job.is_pending:
                     transaction.put(job_key(work.index, is_pending=True), b"", DELETE)
                 after = b"" if job.is_over else job.after  # a key can be very long, and each poll reads the record
@@ -396,7 +442,8 @@ class IndexBuilds:
         row_locks = _locks_of(transaction)
         row_locks.release(transaction)
         waiter = row_locks.wait(busy, transaction, partial(self._wake, work))
-        while not (waiter.is_granted or work.is_cancelled):
+        was_cancelled = work.is_cancelled  # Recording the cancellation needs locks too.
+        while not waiter.is_granted and work.is_cancelled == was_cancelled:
             yield None
         if not waiter.is_granted:
             row_locks.cancel_wait(waiter)
@@ -469,7 +516,7 @@ class IndexBuilds:
             draft.hold(table)
             draft.put(msgspec.structs.replace(index, immediate=True))
             return msgspec.structs.replace(job, storage=table.storage, index_id=index.index_id, node=0)
-        environment = cast("DdlEnvironment", _Environment(transaction, draft, plain_context(catalog)))
+        environment = cast("DdlEnvironment", _Environment(transaction, draft, plain_context(catalog, table.owner)))
         is_done = table.storage != job.storage
         if not is_done:
             job, is_done = yield from self._backfill(environment, table, index, job, work)
@@ -538,7 +585,9 @@ class IndexBuilds:
         versions = tuple([(item.oid, item.version) for item in tables])
         if work.validation is None or work.validation.versions != versions:
             reader = Transaction(node.view.store, transaction.snapshot, node.next_transaction_id, meter=work.meter)
-            environment = _Environment(reader, CatalogDraft(catalog, reader, node.identifiers), plain_context(catalog))
+            environment = _Environment(
+                reader, CatalogDraft(catalog, reader, node.identifiers), plain_context(catalog, table.owner)
+            )
             chunks = table_rewrite.validate_constraint(cast("DdlEnvironment", environment), table, constraint)
             work.validation = _Validation(versions, reader, enumerate(chunks, 1))
         deadline = self._monotonic() + PROGRESS_SECONDS

@@ -148,7 +148,8 @@ class Watchdog:
             if excess is not None:
                 raise excess
             pending = waiting.Pending()
-            schedule_slice(self._loop, pending.finish)
+            # After `stop`, nothing could preempt the work again, and it would keep the node from exiting.
+            schedule_slice(self._loop, lambda: None if self._loop is None else pending.finish())
             waiter.wait_for_read(pending)
         elif lasted >= self._planning_seconds or not _is_planning(frame):
             self._workers.offload(frame)

@@ -199,7 +199,7 @@ class PgOutput:
         if chosen is None or chosen.catalog is not part.catalog:
             names = [name for name in self._names if part.catalog.publication(name) is not None]
             Publications(self._newest(), [name for name in self._names if part.catalog.publication(name) is None])
-            chosen = self._publications = Publications(part.catalog, names)
+            chosen = self._publications = Publications(part.catalog, names, self._permission.require_functions)
             self._encodings = {}
         return chosen
 

@@ -19,6 +19,8 @@ from frontend.access.privileges import (
     history_denied,
     may_reveal_values,
 )
+from frontend.evaluation.context import plain_context
+from frontend.sql.plan.required_privileges import check_functions
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
 from storage.catalog.partitions import ancestors
 
@@ -113,6 +115,10 @@ class Permission:
             ):
                 raise history_denied("table", relation.name)
             self._permitted[relation] = columns
+
+    def require_functions(self, functions: set[int]) -> None:
+        """Raise 42501 unless the role may now call the functions with these OIDs."""
+        check_functions(plain_context(self._newest.catalog, self._role()), functions)
 
     def require_old_rows(self, partition: StreamedRelation, root: StreamedRelation, part: Part) -> None:
         """Raise 42501 if the transaction has attached the partition, and the role may not see its rows from before.

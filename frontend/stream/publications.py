@@ -56,11 +56,17 @@ class PublishedTable(NamedTuple):
 class Publications:
     """A set of publications as defined in one catalog version, `catalog`.
 
+    Args:
+        require_functions: Raises 42501 unless the consumer may call the functions (OIDs) of a row filter.
+
     Raises:
         SqlError: One of the named publications does not exist (42704).
     """
 
-    def __init__(self, catalog: Catalog, names: Sequence[str]) -> None:
+    def __init__(
+        self, catalog: Catalog, names: Sequence[str], require_functions: Callable[[set[int]], None] = lambda _: None
+    ) -> None:
+        self._require_functions = require_functions
         self.catalog = catalog
         self._publications: list[Publication] = []
         for name in dict.fromkeys(names):
@@ -124,5 +130,6 @@ class Publications:
         conditions = list(dict.fromkeys([text for text in texts if text is not None]))
         if None in texts or not conditions:
             return None
-        bound = [bound_filter(self.catalog, table, text).expression for text in conditions]
-        return row_test(table, bound, plain_context(self.catalog))
+        bound = [bound_filter(self.catalog, table, text) for text in conditions]
+        self._require_functions({oid for each in bound for oid in each.functions})
+        return row_test(table, [each.expression for each in bound], plain_context(self.catalog, table.owner))

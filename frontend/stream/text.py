@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from frontend.evaluation.context import plain_context
+from frontend.evaluation.context import stream_context
 from frontend.types import oids
 from frontend.types.registry import binary_encoder, text_encoder
 from frontend.wire.codec.row_encoder import ValueEncoder
@@ -22,11 +22,11 @@ def value_encoder(type_oid: int, format_code: int, catalog: Catalog) -> ValueEnc
     `format_code` is 0 for text and 1 for binary.
     """
     if format_code:
-        return binary_encoder(type_oid, plain_context(catalog))
-    return None if type_oid in _INLINE_TYPES else text_encoder(type_oid, plain_context(catalog))
+        return binary_encoder(type_oid, stream_context(catalog))
+    return None if type_oid in _INLINE_TYPES else text_encoder(type_oid, stream_context(catalog))
 
 
 def value_text(type_oid: int, catalog: Catalog) -> Any:
     """Return a function that formats a value of the type as a str."""
-    encode = text_encoder(type_oid, plain_context(catalog))
+    encode = text_encoder(type_oid, stream_context(catalog))
     return lambda value: encode(value).decode()

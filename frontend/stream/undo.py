@@ -30,7 +30,7 @@ from typing import NamedTuple, TypeVar
 from frontend.access.privileges import Principal, history_denied, readable_columns
 from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context, plain_context
+from frontend.evaluation.context import Context, stream_context
 from frontend.sql.binder.types import Types
 from frontend.sql.functions.text_output import output_function
 from frontend.stream.journal_table import SLICE_SECONDS, ReadRecords
@@ -238,7 +238,7 @@ class _TableUndo:
 
     def __init__(self, table: Table, event: Event, context: Context) -> None:
         catalog = context.catalog
-        plain = plain_context(catalog)
+        plain = stream_context(catalog)
         self._table, self._event = table, event
         self._name = f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
         self._columns = columns = [column for column in table.columns if not column.dropped]

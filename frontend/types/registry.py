@@ -21,7 +21,7 @@ from functools import cache, partial
 from typing import Any
 
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.context import Context, is_plain
+from frontend.evaluation.context import Context, StreamContext
 from frontend.evaluation.large_values import guarded_conversion
 from frontend.types import (
     arrays,
@@ -421,10 +421,10 @@ def _guarded(behavior: TypeBehavior, oid: int) -> TypeBehavior:
 
     def writer(write: Callable[[Any, Context], Any]) -> Any:
         guarded = guarded_conversion(write)
-        return lambda value, context: (write if is_plain(context) else guarded)(value, context)
+        return lambda value, context: (write if isinstance(context, StreamContext) else guarded)(value, context)
 
     def factory(make: Callable[..., Any]) -> Any:
-        return lambda *given: make(*given) if is_plain(given[-1]) else guarded_conversion(make(*given))
+        return lambda *given: make(*given) if isinstance(given[-1], StreamContext) else guarded_conversion(make(*given))
 
     wrappers: dict[str, Callable[[Any], Any]] = {"text_decoder": factory, "binary_decoder": factory}
     wrappers |= dict.fromkeys(("input", "receive", "sort_key", "hash_key"), guarded_conversion)

@@ -253,7 +253,7 @@ def _needs_session(environment: DdlEnvironment, table: Table, constraint: Constr
         SqlError: 42501 if the role may not execute a function that the constraint calls.
     """
     if constraint.expression is not None:
-        expressions.row_function(environment, [constraint.expression], table)  # a job has no role to check
+        expressions.row_function(environment, [constraint.expression], table)  # fail before there is a job
         calls_routine = may_call_routine(environment.draft.catalog, constraint.expression)
         return calls_routine or not expressions.is_stored_immutable(environment, constraint.expression, table)
     catalog = environment.draft.catalog

@@ -10,7 +10,10 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.evaluation.large_values import ValueTooLarge, value_bytes
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 from frontend.sql.compiler.row_functions import row_values
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.planner.access_paths import bound_parts
 from frontend.sql.planner.sampling import Analysis, ColumnStatistics, IndexedExpression, analyzed_column
 from storage.catalog.catalog import Catalog
@@ -79,7 +82,7 @@ class Sampler:
                     if len(values) % _ROWS_PER_STEP == 0:
                         yield
             except (SqlError, ValueTooLarge):
-                continue  # The expression needs a session, or its values are too large.
+                continue  # The expression needs a session or a privilege, or its values are too large.
             expressions[expression.name] = analyzed_column(expression.column, values, self.rows)
         return Analysis(self.rows, columns, expressions)
 
@@ -87,14 +90,22 @@ class Sampler:
         table, catalog = self._table, self._catalog
         if catalog is None:
             return
+        context = plain_context(catalog, table.owner)
         for index in catalog.indexes_of(table):
             # The expression of a partial or invalid index may never end on some rows.
             bound = (
                 bound_parts(table, index, catalog) if index.is_ordered and index.valid and not index.predicate else None
             )
             for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
-                if part.expression is not None:
-                    yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))
+                if part.expression is None:
+                    continue
+                try:
+                    node = stored_expression(catalog, part.expression)
+                    called = bind_expression(node, catalog, STORED_PATH, context, "index expression", table=table)
+                    check_functions(context, called.functions)
+                except SqlError:
+                    continue  # Estimates would reveal to the owner the results of a function that it may not call.
+                yield IndexedExpression(key.type, part.expression), row_values(table, [key], context)
 
 
 SUSPENDABLE.add(Sampler.analyze)

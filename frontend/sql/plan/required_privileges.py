@@ -33,7 +33,7 @@ from frontend.builtin.effects import first_with_effects
 from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context, is_plain
+from frontend.evaluation.context import Context
 from frontend.settings import read_only
 from frontend.settings.settings import STATEMENT_AUTHOR
 from storage.catalog.catalog import Catalog
@@ -208,8 +208,6 @@ def check_functions(context: Context, functions: Set[int], role: int | None = No
         functions: pg_proc OIDs.
         role: OID of the role, or None for the session's current role.
     """
-    if is_plain(context):
-        return
     if context.is_read_only_session:
         check_author(context, (), functions)
         if function := first_with_effects(functions, is_rollback_only=context.is_rollback_only):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
@@ -57,6 +58,60 @@ def value(connection: Connection, sql: str) -> object:
 
 def is_valid(connection: Connection, index: str) -> object:
     return value(connection, f"select indisvalid from pg_index where indexrelid = '{index}'::regclass")
+
+
+def test_an_endless_row_does_not_block_cancel_ddl_or_shutdown() -> None:
+    endless = r"on t ((repeat('a', a) ~ '^(a*)*\1(a*)*\2b'))"
+    with ThreadPoolExecutor() as pool, Server() as server, server.connect() as one, server.connect() as other:
+
+        def build(name: str, how: str) -> Future[Any]:
+            running = pool.submit(one.execute, f"create index {how} {name} {endless}".encode())
+            while not value(other, f"select to_regclass('{name}')"):
+                time.sleep(0.01)
+            began = server.busy_seconds
+            while server.busy_seconds < began + 0.5:
+                time.sleep(0.01)
+            return running
+
+        other.execute("create table t as select 1000 a; set statement_timeout = '5min'")
+        running = build("i", "concurrently")
+        other.execute("begin; insert into t values (1); lock table t")  # the canceled job may have to wait
+        one.cancel()
+        assert isinstance(running.exception(), errors.QueryCanceled)
+        other.execute("rollback")
+        other.execute(f"call sys.wait_for_job('{value(other, 'select job_id from sys.jobs')}')".encode())
+        assert value(other, "select status from sys.jobs") == "cancelled"
+        build("j", "async").result()
+        other.execute("drop index j")
+        build("k", "async").result()
+        assert server.stop() == 0
+
+
+def test_work_outside_a_session_needs_the_execute_privilege() -> None:
+    with Server() as server, server.connect() as connection:
+        connection.execute(
+            """create role u replication login; create table t (a text); alter table t owner to u;
+            create index i on t (md5(a)); create publication p for table t where (md5(a) <> '');
+            create table v as table t; alter table v owner to u;
+            create domain d text; alter table v add constraint c check (a::d <> '') not valid"""
+        )
+        connection.execute("revoke execute on function md5(text) from public")
+        connection.execute("insert into t select 'x' from generate_series(1, 500); insert into v table t; analyze t")
+        assert "rows=500 " not in str(value(connection, "explain select * from t where md5(a) = md5('x')"))
+        with connection.transaction():
+            jobs = [value(connection, "alter table async v validate constraint c")]
+            jobs.append(value(connection, "create index async on v ((a::d))"))
+            connection.execute("alter domain d add check (md5(value) <> '')")
+        for job in jobs:
+            connection.execute(f"call sys.wait_for_job('{job}')".encode())
+        assert value(connection, "select count(*) from sys.jobs where details ~ 'denied for function md5'") == 2
+        connection.execute("select pg_create_logical_replication_slot('s', 'pgoutput')")
+        connection.execute("insert into t values ('y'); set role u")
+        with pytest.raises(errors.InsufficientPrivilege, match="md5"):
+            connection.execute(
+                "select pg_logical_slot_peek_binary_changes('s', null, null, 'proto_version', '1',"
+                " 'publication_names', 'p')"
+            )
 
 
 class Writer(threading.Thread):

@@ -78,6 +78,14 @@ def test_hashing_and_sorting_can_be_preempted(node: WatchedNode, query: str) -> 
     assert node.run(f"DO $$DECLARE {variables}; BEGIN PERFORM {query.format(keys=keys)}; END$$", 2000) in ("57014", "")
 
 
+def test_an_index_job_does_not_format_a_huge_array(node: WatchedNode) -> None:
+    node.session.execute(
+        "RESET ALL; CREATE TABLE big AS SELECT repeat('x', 900000) AS a;"
+        f"CREATE DOMAIN copied text CHECK (ARRAY[{', '.join(['VALUE'] * 1500)}]::text <> '')".encode()
+    )
+    assert node.run("CREATE INDEX CONCURRENTLY ON big (length(a::copied))", 600_000) == "54000"
+
+
 def test_deferred_checks_time_out(node: WatchedNode) -> None:
     """The exclusion's expression is cheap when the rows are inserted, and has no end when they are checked."""
     node.session.execute(
