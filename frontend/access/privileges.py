@@ -166,13 +166,23 @@ class Principal:
 
     Attributes:
         role: The role's OID. A role that is not in the catalog has only the privileges of PUBLIC.
+        session_role: The OID of the role that acts as `role`, through SET ROLE or a definer; otherwise `role` itself.
     """
 
-    __slots__ = ("_may_grow_journal", "_sequences", "_inherited_roles", "catalog", "is_superuser", "role")
+    __slots__ = (
+        "_may_grow_journal",
+        "_sequences",
+        "_inherited_roles",
+        "catalog",
+        "is_superuser",
+        "role",
+        "session_role",
+    )
 
-    def __init__(self, catalog: Catalog, role: int) -> None:
+    def __init__(self, catalog: Catalog, role: int, session_role: int = 0) -> None:
         self.catalog = catalog
         self.role = role
+        self.session_role = session_role or role
         item = catalog.objects.get(role)
         self.is_superuser = isinstance(item, Role) and item.superuser
         self._inherited_roles: frozenset[int] | None = None
@@ -428,8 +438,14 @@ def earlier_principal(principal: Principal, catalog: Catalog) -> Principal | Non
     """Return a principal that checks the same role's privileges against an earlier version of the catalog.
 
     Return None if the role had no access then: it did not exist, or it lacked the CONNECT privilege. A group that is
-    used only through SET ROLE does not need that privilege.
+    used only through SET ROLE does not need that privilege, but the session's role must have been able to set it.
     """
+    if principal.session_role != principal.role:
+        session = Principal(principal.catalog, principal.session_role)
+        if not session.reads_all_history and not (
+            earlier_principal(session, catalog) and memberships.can_set_role(catalog, session.role, principal.role)
+        ):
+            return None
     then, now = catalog.objects.get(principal.role), principal.catalog.objects.get(principal.role)
     if not (isinstance(then, Role) and isinstance(now, Role)):
         return None

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from frontend.access.privileges import Principal
 from frontend.builtin.effects import first_with_effects
@@ -212,6 +212,9 @@ class PlanningContext(Context, Protocol):
     @property
     def has_snapshot(self) -> bool:
         """Check whether the snapshot, and thus the schema, is fixed, so that planning can be preempted."""
+
+    def refuse_snapshot(self, detail: str) -> NoReturn:
+        """Make the running statement start again under READ COMMITTED, and otherwise fail."""
 
 
 class OpenBlock(Protocol):
@@ -467,6 +470,7 @@ class Gateway:
         catalog: Catalog,
         authority_version: int,
         role: int,
+        session_role: int,
         search_path: tuple[str, ...],
         settings: Any,
         is_historical: bool,
@@ -478,7 +482,7 @@ class Gateway:
 
         Args:
             authority_version: Version of the catalog that determines the role's privileges.
-            role: OID of the current role.
+            role, session_role: OIDs of the current role and of the session's. The latter matters only for the past.
             is_historical: Whether the transaction reads at a client-chosen timestamp, which needs extra privileges.
         """
         key = (
@@ -486,6 +490,7 @@ class Gateway:
             catalog.database_oid,
             role,
             is_historical,
+            (is_historical or catalog.version != authority_version) and session_role,
             search_path,
             catalog.version != authority_version and settings.get("search_path"),  # It may name a newer schema.
             settings.get("timezone"),
@@ -680,6 +685,8 @@ class Gateway:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
         error = history_denial(principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
+            if error.sqlstate == "40001" and snapshot.is_in_routine:
+                context.refuse_snapshot("A function uses data that DDL has removed since the snapshot.")
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, error.sqlstate, error.hint)
             return PlannedStatement(bound, refusing, error.message)
         empty = next((one.relation.name for one in bound.required_privileges if _is_unpopulated(one.relation)), None)

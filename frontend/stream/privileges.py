@@ -84,9 +84,11 @@ class Permission:
     Args:
         database: OID of the database being streamed.
         role: Returns the OID of the consumer's current role.
+        session_role: See `Principal`.
     """
 
-    def __init__(self, view: StorageView, database: int, role: Callable[[], int]) -> None:
+    def __init__(self, view: StorageView, database: int, role: Callable[[], int], session_role: int = 0) -> None:
+        self._session_role = session_role
         self._view = view
         self._newest = view.current_catalog(database)
         self._role = role
@@ -101,7 +103,7 @@ class Permission:
             self._catalog_versions = versions
             self._permitted.clear()
         if self._permitted.get(relation) != columns:
-            principal = Principal(catalog, self._role())
+            principal = Principal(catalog, self._role(), self._session_role)
             known = self._view.last_known(relation.oid)
             table = known if isinstance(known, Table) else relation.table
             schema = catalog.objects.get(table.schema)
@@ -128,7 +130,7 @@ class Permission:
         catalog = part.catalogs_before and part.catalogs_before.of(partition.database)
         if not catalog or not isinstance(table := catalog.objects.get(partition.oid), Table):
             return
-        principal = Principal(self._newest.catalog, self._role())
+        principal = Principal(self._newest.catalog, self._role(), self._session_role)
         if not (
             any(each.oid == root.oid for each in ancestors(catalog, table))
             or has_history(self._view, principal, root)
@@ -139,5 +141,5 @@ class Permission:
     def require_messages(self, part: Part) -> None:
         """Raise 42501 unless the role may see the messages of a transaction."""
         catalog = self._newest.catalog
-        if not could_read_messages(Principal(catalog, self._role()), part):
+        if not could_read_messages(Principal(catalog, self._role(), self._session_role), part):
             raise history_denied("database", catalog.database.name)

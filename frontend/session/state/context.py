@@ -214,6 +214,7 @@ class SessionContext:
         """Reload the role OIDs after SET ROLE, SET SESSION AUTHORIZATION, or a rollback of either."""
         self.session_role_oid, self.role_oid = identity.roles_of(self.settings, self.login_role_oid)
         self.role_oid = self._acting_role or self.role_oid
+        self._principal = None
 
     @property
     def authority(self) -> Catalog:
@@ -242,7 +243,7 @@ class SessionContext:
     def principal(self) -> Principal:
         found, catalog = self._principal, self.block.authority
         if found is None or found.catalog is not catalog or found.role != self.role_oid:
-            found = self._principal = Principal(catalog, self.role_oid)
+            found = self._principal = Principal(catalog, self.role_oid, self.session_role_oid)
         return found
 
     @contextmanager
@@ -350,7 +351,13 @@ class SessionContext:
             self._scope_key = None  # planning can be interrupted between any two instructions
             self.check_undone_oids()
             self._scope, self.plan_scope = self.gateway.scopes(
-                catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_historical
+                catalog,
+                authority.version,
+                role,
+                self.session_role_oid,
+                tuple(self.search_path),
+                self.settings,
+                block.is_historical,
             )
             self._scope_key = key
         self.known_scope = self._scope

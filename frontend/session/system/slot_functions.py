@@ -188,7 +188,7 @@ class SlotFunctions:
         """
         tail = self._session.tail
         context = self._client.context
-        permission = Permission(tail.view, slot.database, lambda: context.role_oid)
+        permission = Permission(tail.view, slot.database, lambda: context.role_oid, context.session_role_oid)
         output = pgoutput.PgOutput(
             options.publications,
             binary=options.binary,

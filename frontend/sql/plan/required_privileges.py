@@ -47,6 +47,7 @@ from storage.catalog.objects import (
     Sequence,
     Table,
     View,
+    is_temporary,
 )
 from storage.catalog.partitions import subtree
 
@@ -252,12 +253,17 @@ def history_denial(
     needs the HISTORY privilege, or must already have had access at the snapshot. The caller must have checked the
     current privileges with `denial_message`.
     """
-    if asking.is_superuser or (not snapshot.is_historical and snapshot.catalog.version == asking.catalog.version):
-        return None
     if not snapshot.is_historical:
-        return _superseded_denial(asking, required, snapshot)
-    for one in sorted(required, key=lambda one: one.depth):
-        principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
+        is_current = snapshot.catalog.version == asking.catalog.version
+        return None if is_current else _superseded_denial(asking, required, snapshot)
+    if asking.is_superuser:
+        return None
+    required = sorted(required, key=lambda one: one.depth)
+    # A temporary view can be newer than the membership that let the session create it in a group's name.
+    has_own_view = any(isinstance(one.relation, View) and is_temporary(one.relation.oid) for one in required)
+    session_role = asking.session_role if has_own_view else 0
+    for one in required:
+        principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role, session_role)
         if not principal.is_superuser and not _may_read_past(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
     return _old_definition_denial(asking, functions, snapshot.catalog)
@@ -379,14 +385,16 @@ def _superseded_denial(
 ) -> SqlError | None:
     """Return the error if newer grants, policies, views or routines could show a role data that DDL removed before.
 
-    The asking role counts even below a view, because the view may have hidden that data at the snapshot.
+    The session's own role counts even in a view or a definer, which may have hidden that data at the snapshot.
     """
+    session = Principal(asking.catalog, asking.session_role)
+    if session.is_superuser and asking.is_superuser:
+        return None
     doubtful: dict[int, str] = {}
     for one in required:
-        principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
-        if _has_moved_away(principal, one):
-            return history_denied(object_kind(one.relation), one.relation.name)
-        if not _is_current_or_known(asking, one, snapshot):
+        if _has_moved_away(asking, one) or not all(
+            _is_current_or_known(each, one, snapshot) for each in (asking, session)
+        ):
             doubtful[one.relation.oid] = one.relation.name
     for oid, then in snapshot.stored.objects.items() if doubtful else ():
         now = asking.catalog.objects.get(oid) or (snapshot.last_known(oid) if oid in doubtful else then)
@@ -398,8 +406,10 @@ def _superseded_denial(
 
 def _protection(item: CatalogObject | None) -> object:
     """Return the part of an object that can decide what a role sees."""
+    if isinstance(item, Role):
+        return item.name, item.superuser, item.bypass_rls, item.member_of
     if not isinstance(item, Table):
-        return item if isinstance(item, Routine | View | Role | Schema | Database) else None
+        return item if isinstance(item, Routine | View | Schema | Database) else None
     column_acls = {column.number: column.acl for column in item.columns if column.acl}
     return item.owner, item.schema, item.acl, column_acls, item.row_security, item.row_security_forced, item.policies
 

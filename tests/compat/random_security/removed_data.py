@@ -14,7 +14,7 @@ from contextlib import closing
 from tests.compat.random_security.sessions import Pair
 
 _SCHEMA = """
-DROP SCHEMA IF EXISTS s CASCADE; CREATE SCHEMA s; GRANT USAGE ON SCHEMA s TO sec_reader;
+DROP SCHEMA IF EXISTS s CASCADE; CREATE SCHEMA s; GRANT USAGE ON SCHEMA s TO sec_reader, sec_group;
 REVOKE pg_read_all_data, sec_group FROM sec_reader; ALTER ROLE sec_reader NOBYPASSRLS;
 CREATE TYPE pair AS (a int, hidden text);
 CREATE TABLE t (id int NOT NULL, c pair[]) {};
@@ -23,6 +23,8 @@ CREATE FUNCTION ok() RETURNS bool STABLE RETURN false;
 CREATE VIEW below WITH (security_barrier) AS SELECT id, t::text AS whole FROM t WHERE ok();
 CREATE VIEW v AS TABLE below; GRANT ALL ON v TO sec_reader;
 CREATE FUNCTION f() RETURNS text SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT t FROM t); END';
+CREATE FUNCTION g() RETURNS text SECURITY DEFINER LANGUAGE plpgsql
+  AS $$BEGIN RETURN (SELECT t FROM t WHERE pg_has_role(session_user, 'sec_group', 'member')); END$$;
 REVOKE ALL ON FUNCTION f FROM PUBLIC"""
 _PARTITIONED = "PARTITION BY LIST (id); CREATE TABLE leaf PARTITION OF t DEFAULT"
 _GRANT = "GRANT ALL ON t TO sec_reader"
@@ -45,9 +47,11 @@ _REMOVALS = (
     "ALTER TYPE pair DROP ATTRIBUTE hidden",
 )  # fmt: skip
 _LEAF_REMOVALS = ("TRUNCATE leaf", "DROP TABLE leaf")
+_GROUPS = "sec_group", "pg_read_all_data"
 _READS = (
     "TABLE t", "TABLE leaf", "TABLE v", "TABLE own", "SELECT f()", "UPDATE t SET id = NULL", "UPDATE v SET id = NULL",
     "UPDATE own SET id = NULL", "DELETE FROM t RETURNING t", "DO $$BEGIN RAISE '%', (SELECT t FROM t); END$$",
+    "SELECT g()", "TABLE shared", *[f"SET ROLE {role}; SELECT t::text::int FROM t" for role in _GROUPS],
 )  # fmt: skip
 
 
@@ -65,6 +69,7 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
             admin.connection.execute(remove.encode())
             assert admin.run(show).sqlstate in (None, "42P01")  # The table may be gone.
             late.run("CREATE TEMP VIEW own AS SELECT id, t::text FROM s.t")
+            late.run("SET ROLE sec_group; CREATE TEMP VIEW shared AS SELECT t::text FROM s.t; RESET ROLE")
             late.connection.execute(f"BEGIN AS OF POSITION {position}; SET search_path = s; SAVEPOINT a".encode())
             for sql in _READS:
                 for name, session in ("REPEATABLE READ", held), ("AS OF", late):

@@ -206,6 +206,19 @@ def test_a_new_role_does_not_see_earlier_definitions(admin: Connection) -> None:
         admin.execute("ROLLBACK")
 
 
+def test_a_group_shows_only_the_time_of_the_membership(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; GRANT SELECT ON t TO staff")
+    before = position(admin)
+    admin.execute("UPDATE t SET ssn = 'masked'; GRANT staff TO eve")
+    for session in (admin, eve):
+        session.execute("SET ROLE staff")
+    assert value(admin, f"SELECT ssn FROM t AS OF POSITION {before}") == SECRET  # The plan is now cached.
+    assert value(eve, f"SELECT ssn FROM t AS OF POSITION {position(admin)}") == "masked"
+    with pytest.raises(InsufficientPrivilege):
+        eve.execute(f"SELECT ssn FROM t AS OF POSITION {before}")
+    assert_refused(eve, "SELECT ssn FROM t", before)
+
+
 def test_opening_a_schema_does_not_show_its_earlier_rows(admin: Connection, eve: Connection) -> None:
     admin.execute(f"CREATE SCHEMA closed; SET search_path = closed; {TABLE}; GRANT SELECT ON t TO eve")
     place = position(admin)
@@ -302,7 +315,7 @@ def test_an_open_transaction_cannot_use_a_new_grant_on_a_dropped_column(admin: C
 def test_a_refresh_does_not_disturb_the_readers_of_a_view(admin: Connection, eve: Connection) -> None:
     admin.execute("CREATE MATERIALIZED VIEW m AS SELECT 1 a; CREATE VIEW v AS TABLE m; GRANT SELECT ON v TO eve")
     eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-    admin.execute("REFRESH MATERIALIZED VIEW m; CREATE TABLE other ()")
+    admin.execute("REFRESH MATERIALIZED VIEW m; CREATE TABLE other (); ALTER ROLE staff PASSWORD 'new'")
     assert value(eve, "TABLE v") == 1
     eve.execute("ROLLBACK")
 
