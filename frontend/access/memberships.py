@@ -12,6 +12,7 @@ All functions depend only on the catalog and OIDs. The OID of a dropped role has
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Literal, NamedTuple
 
 from storage.catalog.catalog import Catalog
@@ -38,6 +39,7 @@ def memberships_of(catalog: Catalog, role: int, way: Way = "member") -> Iterator
 
     The traversal is breadth-first, visits each role once, and follows only memberships that have the option `way`
     ("member" follows all). Memberships that are not followed are still yielded, because their other options apply.
+    Those of one role come in OID order, which decides between equally near grantors.
     """
     seen = {role}
     waiting = [role]
@@ -46,7 +48,7 @@ def memberships_of(catalog: Catalog, role: int, way: Way = "member") -> Iterator
         if not isinstance(item, Role):
             continue
         implicit = (Membership(DATABASE_OWNER_ROLE_OID),) if holder == catalog.database.owner else ()
-        for membership in (*item.member_of, *implicit):
+        for membership in (*sorted(item.member_of, key=attrgetter("role")), *implicit):
             yield holder, membership
             if _leads_on(membership, way) and membership.role not in seen:
                 seen.add(membership.role)

@@ -301,14 +301,12 @@ def _set_owner(environment: DdlEnvironment, oid: int, action: Action) -> None:
     names.require_settable(environment, owner)
     if not environment.context.principal.is_superuser:
         Principal(environment.context.authority, owner).require_schema(names.schema_of(environment, relation), "C")
-    changed: list[CatalogObject] = [owned_by(relation, owner)]
+    owned = [
+        item for item in draft.catalog.objects.values() if isinstance(item, Sequence) and item.owned_by_table == oid
+    ]
+    changed: list[CatalogObject] = [owned_by(item, owner) for item in (relation, *owned)]
     if isinstance(relation, Table):
         changed.extend(owned_by(index, owner) for index in draft.catalog.indexes_of(relation))
-        changed.extend(
-            owned_by(item, owner)
-            for item in draft.catalog.objects.values()
-            if isinstance(item, Sequence) and item.owned_by_table == oid
-        )
     elif isinstance(relation, Sequence) and relation.owned_by_table:
         table = draft.catalog.objects[relation.owned_by_table]
         if table.owner != owner:

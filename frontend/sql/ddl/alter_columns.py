@@ -244,6 +244,9 @@ def _set_identity(environment: DdlEnvironment, oid: int, action: Action) -> None
     for option in action.sequence:
         if option.name == "generated":
             column = msgspec.structs.replace(column, identity="a" if option.value else "d")
+        elif option.name in ("as", "owned by", "sequence name"):
+            message = f'sequence option "{option.name.replace(" ", "_")}" not supported here'
+            raise SqlError("42601", message, position=option.position or None)
         else:
             rest.append(option)
     environment.draft.put(with_column(table, column))

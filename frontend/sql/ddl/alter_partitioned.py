@@ -90,6 +90,8 @@ def run(
         if constraint.oid not in known and only:
             _add_only(environment, after, constraint)
         elif constraint.oid not in known:
+            for table in below if constraint.kind in "pu" else ():
+                environment.context.principal.require_schema(names.schema_of(environment, table), "C")
             yield from inherited.to_partitions(environment, oid, constraint)
         elif constraint != known[constraint.oid] and action.kind in ("validate constraint", "alter constraint"):
             for table, copy in copies_of(environment, after, constraint):

@@ -44,7 +44,8 @@ def initial_acl(catalog: Catalog, kind: ObjectKind, owner: int, schema: int = 0)
         return None
     default = default_acl(_ACL_KINDS[kind], owner)
     acl = merged(default if everywhere is None else everywhere, here or ())
-    return None if set(acl) == set(default) else acl
+    # PostgreSQL replaces an empty ACL with the default. For functions and types, that would admit PUBLIC.
+    return None if set(acl) == set(default) or (not acl and kind not in "fT") else acl
 
 
 def _stored(catalog: Catalog, kind: ObjectKind, role: int, schema: int) -> Acl | None:
@@ -80,7 +81,7 @@ def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefault
             acl = _changed(
                 environment, Access(acl_kind, role, default if before is None else before), action, grantees, chosen
             )
-            _store(environment, DefaultAcl(role, schema, kind, acl), is_default=set(acl) == set(default))
+            _store(environment, DefaultAcl(role, schema, kind, acl))
     return "ALTER DEFAULT PRIVILEGES"
 
 
@@ -105,7 +106,21 @@ def _changed(
     return access.acl
 
 
-def _store(environment: DdlEnvironment, changed: DefaultAcl, *, is_default: bool) -> None:
+def forget_role(environment: DdlEnvironment, role: int) -> None:
+    """Remove a role's default privileges, and its entries in those of other roles."""
+    for each in environment.draft.catalog.database.default_acls:
+        acl = _unchanged(each) if each.role == role else tuple([entry for entry in each.acl if entry[0] != role])
+        if acl != each.acl or each.role == role:
+            _store(environment, msgspec.structs.replace(each, acl=acl))
+
+
+def _unchanged(item: DefaultAcl) -> Acl:
+    """Return the ACL with which the entry has no effect."""
+    return () if item.schema else default_acl(_ACL_KINDS[item.kind], item.role)
+
+
+def _store(environment: DdlEnvironment, changed: DefaultAcl) -> None:
+    is_default = set(changed.acl) == set(_unchanged(changed))
     database = environment.draft.catalog.database
     key = (changed.kind, changed.role, changed.schema)
     kept = tuple([item for item in database.default_acls if (item.kind, item.role, item.schema) != key])

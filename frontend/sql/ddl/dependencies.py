@@ -230,12 +230,13 @@ class Removal:
         if item.kind == "relation":
             relation = objects[item.oid]
             yield from self._triggers(lambda _, trigger: trigger.foreign_table == item.oid)
+            if isinstance(relation, Table | View):
+                yield from self._owned(relation.oid, None)
             if isinstance(relation, Table):
                 for oid in relation.indexes:
                     yield DropTarget("relation", oid)
                 for constraint in relation.constraints:
                     yield DropTarget("constraint", relation.oid, constraint.oid)
-                yield from self._owned(relation.oid, None)
                 yield from self._statistics(relation, None)
                 for partition in relation.partitions:
                     yield DropTarget("relation", partition.table)

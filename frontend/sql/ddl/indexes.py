@@ -180,6 +180,7 @@ def index_record(
     method: IndexMethod = "btree",
 ) -> Index:
     """Build the catalog record of a new index. If `name` is None, generate one by PostgreSQL's rules."""
+    environment.context.principal.require_schema(names.schema_of(environment, table), "C")
     if len(elements) + len(including) > KEY_COLUMNS_MAX:
         raise SqlError("54011", f"cannot use more than {KEY_COLUMNS_MAX} columns in an index")
     parts = [key_part(environment, table, element, method) for element in elements]

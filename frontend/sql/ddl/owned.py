@@ -10,7 +10,7 @@ import msgspec
 from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, acl_kind, owned_by, revoked
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
-from frontend.sql.ddl import names, role_grants
+from frontend.sql.ddl import default_privileges, names, role_grants
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import as_generator
@@ -77,6 +77,7 @@ def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
     environment.draft.put(*[_without(item, old, environment) for item in _objects(environment)])
     for role in old:
         role_grants.forget_grantor(environment, role)
+        default_privileges.forget_role(environment, role)
     return "DROP OWNED"
 
 
@@ -102,7 +103,7 @@ def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnviro
     """Return the object without the privileges granted to or by these roles, and those that depend on them.
 
     As in PostgreSQL, a grant remains unless the current role could revoke it, as its grantor or as the owner. The
-    default and built-in ACLs of other databases are not changed.
+    built-in ACLs of other databases are not changed.
     """
     catalog, may_act_as = environment.draft.catalog, environment.context.principal.has_privileges_of
 
@@ -135,13 +136,6 @@ def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnviro
                         one, acl=kept(one.acl, "table" if one.kind == "relation" else one.kind, BOOTSTRAP_ROLE_OID)
                     )
                     for one in item.builtin_acls
-                ]
-            ),
-            default_acls=tuple(
-                [
-                    msgspec.structs.replace(one, acl=tuple([entry for entry in one.acl if entry[0] not in roles]))
-                    for one in item.default_acls
-                    if one.role not in roles
                 ]
             ),
         )

@@ -2,8 +2,8 @@
 
     named objects ─▶ Target (ACL and how to store it) ─▶ choose the grantor ─▶ update the ACL
 
-The grantor is the owner if the current role has the owner's privileges. Otherwise it is the role, among the current
-role and those it inherits from, that holds the most of the required grant options. A role that holds some privilege on
+A superuser grants as the owner. Otherwise the grantor is the nearest role, among the current role and those it inherits
+from, that holds the most of the required grant options. The owner holds them all. A role that holds some privilege on
 the object but no grant option gets a warning; a role that holds no privilege gets 42501.
 """
 
@@ -33,6 +33,8 @@ from frontend.access.acl import (
     revoked,
 )
 from frontend.access.privileges import BuiltinKind, Principal, builtin_access, denied, object_kind
+from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.procs import QUALIFIED_PROCS, all_procs
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
@@ -67,6 +69,9 @@ PRIVILEGE_CODES = {
 }
 _NAMES = {letter: name.upper() for name, letter in reversed(PRIVILEGE_CODES.items())}
 _KIND_WORDS: dict[AclKind, str] = {"table": "relation"}
+
+BuiltinAcls = dict[tuple[BuiltinKind, int], BuiltinAcl]
+"""A statement's new ACLs of built-in objects. Thousands may share the database's record, so it is written only once."""
 
 
 class Target(NamedTuple):
@@ -105,13 +110,18 @@ def grant(environment: DdlEnvironment, node: ast.Grant) -> str:
         grantor = names.resolve_role(environment, node.granted_by)
         if grantor.oid != environment.context.role_oid:
             raise SqlError("0A000", "grantor must be current user")
-    targets = _targets(environment, node)
+    builtins: BuiltinAcls = {}
+    targets = _targets(environment, node, builtins)
     change = Change(node.grant, grantees_of(environment, node), node.grant_option, node.cascade)
     if node.object_kind == "table":
-        _on_relations(environment, node, change)
+        _on_relations(environment, node, change, builtins)
     else:
         for target in targets:
             apply(environment, target, change._replace(letters=_chosen(node, target.access.kind)))
+    if builtins:
+        database = environment.draft.catalog.database
+        acls = {(each.kind, each.oid): each for each in database.builtin_acls} | builtins
+        environment.draft.put(msgspec.structs.replace(database, builtin_acls=tuple(acls.values())))
     return "GRANT" if node.grant else "REVOKE"
 
 
@@ -214,7 +224,8 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     every = GRANTABLE_PRIVILEGES[access.kind]
     wanted = all_codes(access.kind, is_grant=change.grant) if change.letters is None else change.letters
     visible = access if target.context is None else access._replace(acl=target.context.acl + access.acl)
-    grantor, held = _best_grantor(principal, visible, wanted)
+    grantor, held = _best_grantor(principal, visible, change.letters or ALL_PRIVILEGES[access.kind])
+    held &= options(wanted)
     if not held and not (Principal(principal.catalog, grantor).held(visible) | target.more) & _with_options(every):
         raise denied(target.kind, target.name)
     possible = frozenset([letter for letter in wanted if letter + "*" in held])
@@ -255,21 +266,20 @@ def _held_by(principal: Principal) -> Held:
 def _best_grantor(principal: Principal, access: Access, letters: Collection[str]) -> tuple[int, frozenset[str]]:
     """Return (OID of the role to record as grantor, the grant options that this role holds)."""
     every = options(GRANTABLE_PRIVILEGES[access.kind])
-    if principal.is_superuser or access.owner in principal.inherited_roles:
+    if principal.is_superuser:
         return access.owner, every
-    wanted = options(letters)
-    best, best_held = principal.role, frozenset[str]()
-    for role in memberships.roles_of(principal.catalog, principal.role, "inherit"):
-        held = frozenset[str]().union(*[parse_privileges(text) for to, _, text in access.acl if to == role]) & wanted
-        if len(held) > len(best_held):
-            best, best_held = role, held
-    return best, best_held
+    links = memberships.memberships_of(principal.catalog, principal.role, "inherit")
+    held = dict.fromkeys([principal.role, *[each.role for _, each in links if each.inherit]], frozenset[str]())
+    for role, codes in (access.owner, every), *[(to, parse_privileges(text)) for to, _, text in access.acl]:
+        if role in held:
+            held[role] |= codes & every
+    return max(held.items(), key=lambda each: len(each[1] & options(letters)))
 
 
 # ── relations and their columns ─────────────────────────────────────────────────────────────────────────────────────
 
 
-def _on_relations(environment: DdlEnvironment, node: ast.Grant, change: Change) -> None:
+def _on_relations(environment: DdlEnvironment, node: ast.Grant, change: Change, builtins: BuiltinAcls) -> None:
     """Apply GRANT or REVOKE ON TABLE to relations and their columns. Sequences are also accepted."""
     letters = named_codes(node)
     for oid, is_builtin in _relations(environment, node):
@@ -277,7 +287,7 @@ def _on_relations(environment: DdlEnvironment, node: ast.Grant, change: Change) 
             if any(privilege.columns for privilege in node.privileges):
                 raise unsupported("privileges on columns of system relations")
             require_possible(letters or (), ALL_PRIVILEGES["table"], "table")
-            apply(environment, _builtin(environment, "relation", oid), change._replace(letters=letters))
+            apply(environment, _builtin(environment, builtins, "relation", oid), change._replace(letters=letters))
             continue
         relation = environment.draft.catalog.objects[oid]
         assert isinstance(relation, Table | View | Sequence)
@@ -357,7 +367,7 @@ def _column(environment: DdlEnvironment, oid: int, number: int) -> Target:
 # ── finding objects ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _targets(environment: DdlEnvironment, node: ast.Grant) -> list[Target]:
+def _targets(environment: DdlEnvironment, node: ast.Grant, builtins: BuiltinAcls) -> list[Target]:
     """Return the statement's targets. For ON TABLE return none: `_on_relations` handles those with columns."""
     match node.object_kind:
         case "table":
@@ -374,31 +384,51 @@ def _targets(environment: DdlEnvironment, node: ast.Grant) -> list[Target]:
                 found.append(_relation(environment, item))
             return found
         case "schema":
-            return [_schema(environment, parts[-1]) for parts in node.objects]
+            return [_schema(environment, builtins, parts[-1]) for parts in node.objects]
         case "database":
             return [_database(environment, parts[-1]) for parts in node.objects]
         case "function" | "procedure" | "routine":
             if node.all_in_schema:
-                schemas = [names.find_schema(environment, parts[-1]).oid for parts in node.objects]
-                routines = environment.draft.catalog.all_members(Routine)
-                chosen = [each for each in routines if each.schema in schemas and each.kind in KINDS[node.object_kind]]
-                return [_relation(environment, each) for each in chosen]
-            return [_function(environment, node.object_kind, function) for function in node.functions]
+                schemas, kinds = _schemas(environment, node), KINDS[node.object_kind]
+                catalog = environment.draft.catalog
+                procs = [(extension.schema, proc) for extension, proc in installed_functions(catalog)]
+                for proc in (*all_procs(), *QUALIFIED_PROCS):
+                    procs.append((registry.SYSTEM_SCHEMAS[proc.name.rpartition(".")[0] or "pg_catalog"], proc))
+                chosen = [
+                    each for each in catalog.all_members(Routine) if each.schema in schemas and each.kind in kinds
+                ]
+                return [_relation(environment, each) for each in chosen] + [
+                    _builtin(environment, builtins, "function", proc.oid, proc.name.rpartition(".")[2])
+                    for schema, proc in procs
+                    if schema in schemas and proc.kind in kinds
+                ]
+            return [_function(environment, builtins, node.object_kind, function) for function in node.functions]
         case "type" | "domain":
-            return [_type(environment, parts, domain=node.object_kind == "domain") for parts in node.objects]
+            return [_type(environment, builtins, parts, domain=node.object_kind == "domain") for parts in node.objects]
     raise unsupported(f"{'GRANT' if node.grant else 'REVOKE'} ON {node.object_kind.upper()}")
+
+
+def _schemas(environment: DdlEnvironment, node: ast.Grant) -> set[int]:
+    """Return the OIDs of the schemas in ALL … IN SCHEMA. Raise 42501 unless the role has USAGE on each."""
+    found = set()
+    for *_, name in node.objects:
+        found.add(oid := registry.SYSTEM_SCHEMAS.get(name) or names.find_schema(environment, name).oid)
+        if "U" not in environment.context.principal.schema_privileges(oid):
+            raise denied("schema", name)
+    return found
 
 
 def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[int, bool]]:
     """Yield (OID, whether it is a system relation) for each relation that the statement names."""
     if node.all_in_schema:
         kinds = (Sequence,) if node.object_kind == "sequence" else (Table, View)
-        for parts in node.objects:
-            schema = names.find_schema(environment, parts[-1])
-            environment.context.principal.require_schema(schema, "U")
-            for item in list(environment.draft.catalog.objects.values()):
-                if isinstance(item, kinds) and item.schema == schema.oid:
-                    yield item.oid, False
+        schemas = _schemas(environment, node)
+        for item in list(environment.draft.catalog.objects.values()):
+            if isinstance(item, kinds) and item.schema in schemas:
+                yield item.oid, False
+        for each in registry.all_relations() if node.object_kind == "table" else ():
+            if registry.SYSTEM_SCHEMAS[each.schema] in schemas:
+                yield each.oid, True
         return
     for parts in node.objects:
         name = names.relation_name(parts)
@@ -418,7 +448,7 @@ def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[i
             names.require_relation(environment, name)
 
 
-def _builtin(environment: DdlEnvironment, kind: BuiltinKind, oid: int, name: str = "") -> Target:
+def _builtin(environment: DdlEnvironment, builtins: BuiltinAcls, kind: BuiltinKind, oid: int, name: str = "") -> Target:
     """Return the target for a built-in object, whose ACL is stored in the database's catalog record."""
     more: frozenset[str] = frozenset()
     if kind == "relation":
@@ -428,19 +458,16 @@ def _builtin(environment: DdlEnvironment, kind: BuiltinKind, oid: int, name: str
         more = environment.context.principal.builtin_relation_privileges(oid)
 
     def store(acl: Acl) -> None:
-        database = environment.draft.catalog.database
-        others = [item for item in database.builtin_acls if (item.kind, item.oid) != (kind, oid)]
-        changed = (*others, BuiltinAcl(kind, oid, acl))
-        environment.draft.put(msgspec.structs.replace(database, builtin_acls=changed))
+        builtins[kind, oid] = BuiltinAcl(kind, oid, acl)
 
     access = builtin_access(environment.draft.catalog, kind, oid)
     return Target(access, "table" if kind == "relation" else kind, name, store, more=more)
 
 
-def _schema(environment: DdlEnvironment, name: str) -> Target:
+def _schema(environment: DdlEnvironment, builtins: BuiltinAcls, name: str) -> Target:
     found = environment.draft.catalog.schema(name)
     if found is None and name in registry.SYSTEM_SCHEMAS:
-        return _builtin(environment, "schema", registry.SYSTEM_SCHEMAS[name], name)
+        return _builtin(environment, builtins, "schema", registry.SYSTEM_SCHEMAS[name], name)
     return _relation(environment, names.find_schema(environment, name))
 
 
@@ -453,15 +480,17 @@ def _database(environment: DdlEnvironment, name: str) -> Target:
     return Target(access_of(database), "database", name, store)
 
 
-def _function(environment: DdlEnvironment, kind: str, signature: ast.FunctionSignature) -> Target:
+def _function(
+    environment: DdlEnvironment, builtins: BuiltinAcls, kind: str, signature: ast.FunctionSignature
+) -> Target:
     proc = find_function(environment, kind, signature)
     routine = environment.draft.catalog.objects.get(proc.oid)
     if isinstance(routine, Routine):
         return _relation(environment, routine)
-    return _builtin(environment, "function", proc.oid, proc.name)
+    return _builtin(environment, builtins, "function", proc.oid, proc.name)
 
 
-def _type(environment: DdlEnvironment, parts: list[str], *, domain: bool = False) -> Target:
+def _type(environment: DdlEnvironment, builtins: BuiltinAcls, parts: list[str], *, domain: bool = False) -> Target:
     from frontend.sql.parser import ast
 
     types = Types(environment.draft.catalog)
@@ -477,4 +506,4 @@ def _type(environment: DdlEnvironment, parts: list[str], *, domain: bool = False
         return _relation(environment, made)
     if types.row_relation(oid) is not None:
         raise unsupported("privileges on row types", hint="Any role with USAGE on the schema can use its row types.")
-    return _builtin(environment, "type", oid, types.name(oid))
+    return _builtin(environment, builtins, "type", oid, types.name(oid))

@@ -252,11 +252,8 @@ def set_schema(environment: DdlEnvironment, node: ast.SetSchema) -> str:
     moving: list[Relation] = [found]
     if isinstance(found, Table):
         moving.extend(environment.draft.catalog.indexes_of(found))
-        moving.extend(
-            item
-            for item in environment.draft.catalog.objects.values()
-            if isinstance(item, Sequence) and item.owned_by_table == found.oid
-        )
+    objects = environment.draft.catalog.objects.values()
+    moving += [item for item in objects if isinstance(item, Sequence) and item.owned_by_table == found.oid]
     for item in moving:
         if environment.draft.catalog.relation(schema.oid, item.name) is not None:
             raise SqlError("42P07", f'relation "{item.name}" already exists in schema "{schema.name}"')

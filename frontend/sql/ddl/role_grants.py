@@ -177,8 +177,8 @@ def _grantor(environment: DdlEnvironment, role: int, given: int | None, *, grant
 
 def _refuse_circles(catalog: Catalog, role: int, members: Sequence[int], grantor: int) -> None:
     """Raise 0LP01 if the grantor's own ADMIN OPTION depends on a member to which it is granting that option."""
-    grants = list(_grants_of(catalog, role))
-    gone: set[Grant] = set()
+    grants = _grants_of(catalog, role)
+    gone: dict[Grant, Membership | None] = {}
     for member in members:
         for grant in grants:
             if grant.member == member:
@@ -187,12 +187,13 @@ def _refuse_circles(catalog: Catalog, role: int, members: Sequence[int], grantor
         raise SqlError("0LP01", "ADMIN option cannot be granted back to your own grantor")
 
 
-def _grants_of(catalog: Catalog, role: int) -> Iterator[Grant]:
-    for item in catalog.objects.values():
-        if isinstance(item, Role):
-            for membership in item.member_of:
-                if membership.role == role:
-                    yield Grant(item.oid, membership)
+def _grants(catalog: Catalog) -> list[Grant]:
+    roles = [item for item in catalog.objects.values() if isinstance(item, Role)]
+    return [Grant(role.oid, membership) for role in roles for membership in role.member_of]
+
+
+def _grants_of(catalog: Catalog, role: int) -> list[Grant]:
+    return [each for each in _grants(catalog) if each.membership.role == role]
 
 
 # ── revoking ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -211,8 +212,7 @@ def remove_members(
     catalog = environment.draft.catalog
     environment.draft.hold(catalog.objects[role])
     grantor = _grantor(environment, role, grantor, granting=False)
-    grants = list(_grants_of(catalog, role))
-    gone: set[Grant] = set()
+    grants = _grants_of(catalog, role)
     changed: dict[Grant, Membership | None] = {}
     for member in members:
         found = next((item for item in grants if (item.member, item.membership.grantor) == (member, grantor)), None)
@@ -228,32 +228,39 @@ def remove_members(
         elif options.settable is not None:
             changed[found] = msgspec.structs.replace(found.membership, settable=False)
         else:
-            _take(grants, found, gone, cascade=cascade)
-            if options.admin is not None:
-                gone.discard(found)
-                changed[found] = msgspec.structs.replace(found.membership, admin=False)
-    _replace(environment, {**dict.fromkeys(gone), **changed})
+            rest = None if options.admin is None else msgspec.structs.replace(found.membership, admin=False)
+            _take(grants, found, changed, rest, cascade=cascade)
+    _replace(environment, changed)
 
 
-def _take(grants: Sequence[Grant], grant: Grant, gone: set[Grant], *, cascade: bool) -> None:
-    """Add the grant and all grants that depend on it to `gone`.
+def _take(
+    grants: Sequence[Grant],
+    grant: Grant,
+    taken: dict[Grant, Membership | None],
+    rest: Membership | None = None,
+    *,
+    cascade: bool,
+) -> None:
+    """Record in `taken` that only `rest` remains of the grant, and nothing of the grants that depend on it.
+
+    No grant in `taken` keeps its ADMIN option.
 
     Raises:
         SqlError: 2BP01 if there are dependent grants and `cascade` is False.
     """
-    if grant in gone:
+    if taken.get(grant, grant) is None:
         return
-    gone.add(grant)
+    taken[grant] = rest
     member = grant.member
     if not grant.membership.admin or any(
-        item.member == member and item.membership.admin and item not in gone for item in grants
+        item.member == member and item.membership.admin and item not in taken for item in grants
     ):
         return
     for item in grants:
-        if item.membership.grantor == member and item not in gone:
+        if item.membership.grantor == member and taken.get(item, item) is not None:
             if not cascade:
                 raise SqlError("2BP01", "dependent privileges exist", hint="Use CASCADE to revoke them too.")
-            _take(grants, item, gone, cascade=True)
+            _take(grants, item, taken, cascade=True)
 
 
 def _replace(environment: DdlEnvironment, changes: dict[Grant, Membership | None]) -> None:
@@ -276,13 +283,12 @@ def forget_role(environment: DdlEnvironment, role: int) -> None:
 
 def forget_grantor(environment: DdlEnvironment, role: int) -> None:
     """Remove the memberships that a role has granted."""
-    _replace(environment, dict.fromkeys(grants_by(environment.draft.catalog, role)))
+    grants = [each for each in _grants(environment.draft.catalog) if each.membership.grantor == role]
+    _replace(environment, dict.fromkeys(grants))
 
 
 def grants_by(catalog: Catalog, grantor: int) -> Iterator[Grant]:
     """Yield the grants made by a role that prevent dropping it. Memberships in or of the role do not count."""
-    for item in catalog.objects.values():
-        if isinstance(item, Role) and item.oid != grantor:
-            for membership in item.member_of:
-                if membership.grantor == grantor and membership.role != grantor:
-                    yield Grant(item.oid, membership)
+    for each in _grants(catalog):
+        if each.membership.grantor == grantor and grantor not in (each.member, each.membership.role):
+            yield each

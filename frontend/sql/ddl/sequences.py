@@ -20,7 +20,7 @@ from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.parser import ast
 from frontend.types import oids
-from storage.catalog.objects import Sequence, Table, View
+from storage.catalog.objects import Sequence, Table, View, is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Sequence as Items
@@ -67,10 +67,10 @@ def new_sequence(
     name: str,
     options: Items[ast.SequenceOption],
     *,
+    owner: int,
     type_oid: int = oids.INT8,
 ) -> Sequence:
     """Build the catalog record of a new sequence. Raise 22023 if its limits are inconsistent."""
-    owner = names.current_role_oid(environment)
     blank = Sequence(
         oid=environment.draft.new_oid(schema_oid),
         name=name,
@@ -202,16 +202,20 @@ def owned_sequence(
             assert isinstance(option.value, ast.RelationName)
             name = option.value.name
             if option.value.schema is not None:
-                schema_oid = names.creation_schema(environment, option.value).oid
+                persistence: ast.Persistence = "temporary" if is_temporary(table.oid) else "permanent"
+                if names.creation_schema(environment, option.value, persistence).oid != schema_oid:
+                    # The SQLSTATE is that of PostgreSQL, which looks for the table in the sequence's schema.
+                    raise SqlError("42P01", "sequence must be in same schema as table it is linked to")
+    environment.context.principal.require_schema(names.schema_of(environment, table), "C")
     if name is None:
         is_taken = names.relation_is_taken(environment, schema_oid, (table.name,))
         name = names.choose_name(table.name, column_name, "seq", is_taken)
     elif catalog.relation(schema_oid, name) is not None:
         raise names.duplicate_relation(name)
     rest = [option for option in options if option.name != "sequence name"]
-    sequence = new_sequence(environment, schema_oid, name, rest, type_oid=type_oid)
+    sequence = new_sequence(environment, schema_oid, name, rest, owner=table.owner, type_oid=type_oid)
     return msgspec.structs.replace(
-        sequence, owner=table.owner, owned_by_table=table.oid, owned_by_column=column_number, unlogged=table.unlogged
+        sequence, owned_by_table=table.oid, owned_by_column=column_number, unlogged=table.unlogged
     )
 
 
@@ -240,7 +244,8 @@ def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> st
             raise names.duplicate_relation(node.relation.name)
         environment.context.notice("42P07", f'relation "{node.relation.name}" already exists, skipping')
         return "CREATE SEQUENCE"
-    sequence = new_sequence(environment, schema.oid, node.relation.name, node.options)
+    owner = names.current_role_oid(environment)
+    sequence = new_sequence(environment, schema.oid, node.relation.name, node.options, owner=owner)
     sequence = msgspec.structs.replace(sequence, unlogged=node.persistence == "unlogged")
     environment.draft.put(sequence)
     environment.draft.rely_on(schema.oid, *([sequence.owned_by_table] if sequence.owned_by_table else []))

@@ -10,10 +10,18 @@ from __future__ import annotations
 
 import random
 
-from tests.compat.random_security import hidden_rows, old_snapshots, planted_code, removed_data, renames, written_rows
+from tests.compat.random_security import (
+    grants,
+    hidden_rows,
+    old_snapshots,
+    planted_code,
+    removed_data,
+    renames,
+    written_rows,
+)
 from tests.compat.random_security.sessions import Pair
 
-_MODULES = hidden_rows, old_snapshots, planted_code, removed_data, renames, written_rows
+_MODULES = grants, hidden_rows, old_snapshots, planted_code, removed_data, renames, written_rows
 KINDS = {module.__name__.rpartition(".")[2]: module for module in _MODULES}
 
 
