@@ -126,6 +126,8 @@ class Stage:
             waited = {each for each, other in self._actors.items() if other.is_busy}
             actor.send(sql.removesuffix(_ENDS))
             self._wait_until_stable(must_end=actor if sql.endswith(_ENDS) else None)
+            if actor.is_busy:  # Let its deadlock check pass, so that the victim is the session that closes a cycle.
+                time.sleep(0.05)
             told.append(f"{number} {sql}")
             for each in sorted({number} | waited):
                 other = self._actors[each]
