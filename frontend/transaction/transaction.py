@@ -319,6 +319,25 @@ class Transaction(Reader):
                 self.lock_manager.probe(row_key, locking.LOOK, if_written=True)
         return found
 
+    def is_taken(self, key: bytes, row_key: bytes, strength: int) -> bool:
+        """Check whether a unique key exists that an UPDATE wants for the row with `row_key`.
+
+        Raises:
+            LockConflict: As `find` does. The row is locked with `strength` during the wait.
+        """
+        lock_manager = self.lock_manager
+        if lock_manager is not None and self.has_remote_locks and row_key < TEMPORARY_KEYS:
+            lock_manager.require(row_key, self, strength)  # A remote manager stops at the first conflicting request.
+        try:
+            if self.find(key) is None:
+                return False
+        except LockConflict:
+            assert lock_manager is not None
+            lock_manager.require(row_key, self, strength)
+            raise
+        self.lock(row_key, EXCLUSIVE)  # If another transaction is deleting the row, there is nothing to update.
+        return True
+
     def blocking_lock_for(self, key: bytes, *, is_duplicate: bool = False) -> LockConflict | None:
         """Check whether a unique or foreign key violation on `key` is final.
 

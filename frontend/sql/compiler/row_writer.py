@@ -47,13 +47,12 @@ from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.sql.executor.prefetching import prefetch_keys
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
+from frontend.transaction import locks
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
-from frontend.transaction.locks import LockConflict
 from frontend.transaction.transaction import (
     DELETE,
     ENTRY_DELETE,
     ENTRY_PUT,
-    EXCLUSIVE,
     INSERT,
     KEY_UPDATE,
     MOVED,
@@ -102,21 +101,6 @@ def with_generated(target: logical.WriteTarget, assigned: frozenset[int]) -> fro
     """Return the attributes that an UPDATE assigns, and the generated columns that it therefore computes again."""
     assigned_ids = {target.row_ids[number - 1] for number in assigned}
     return assigned.union([number for number, value in target.generated if references(value) & assigned_ids])
-
-
-def _is_taken(transaction: Transaction, wanted: bytes, row_key: bytes) -> bool:
-    """Check whether a unique key exists that an UPDATE wants for a row. Lock that row before failing or waiting.
-
-    Another transaction may be deleting the row, in which case there is nothing to update.
-    """
-    try:
-        if transaction.find(wanted) is None:
-            return False
-    except LockConflict:
-        transaction.lock(row_key, EXCLUSIVE)
-        raise
-    transaction.lock(row_key, EXCLUSIVE)
-    return True
 
 
 def row_writer(target: logical.WriteTarget) -> RowWriter:
@@ -931,7 +915,6 @@ class _WriterSource:
         # A row stored under a row id also moves when its key changes, so that CDC consumers see the old key deleted.
         moves = bool(touched & set(self.table.key_columns))
         touched_ids = {self.target.row_ids[number - 1] for number in touched}
-        is_taken = self.module.bind(_is_taken, "is_taken")
         function.line("new_key = key")
         if moves:
             same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in self.table.key_columns])
@@ -939,7 +922,9 @@ class _WriterSource:
                 function.line(f"new_key = {self._row_key('new')}")
                 if self.table.row_key:
                     duplicate = self._duplicate(None, [], "new", "new_key")
-                    function.line(f"if new_key != key and {is_taken}(transaction, new_key, key): {duplicate}")
+                    function.line(
+                        f"if new_key != key and transaction.is_taken(new_key, key, {locks.UPDATE}): {duplicate}"
+                    )
 
         def concerned(indexes: list[logical.BoundIndex]) -> list[logical.BoundIndex]:
             return [
@@ -963,10 +948,12 @@ class _WriterSource:
             def of_new(bound: logical.BoundIndex = bound, names: _Moved = names) -> None:
                 unique, values = self._entry(function, bound, "new", "suffix", names.new)
                 if unique:
+                    is_referable = bound.predicate is None and all(part.number for part in bound.index.key)
+                    strength = locks.UPDATE if is_referable else locks.NO_KEY_UPDATE
                     function.line(f"{names.unique_new} = {unique}")
                     with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
                         function.line(
-                            f"if {is_taken}(transaction, {names.new}, key): "
+                            f"if transaction.is_taken({names.new}, key, {strength}): "
                             f"{self._duplicate(bound, values, 'new', names.new)}"
                         )
 
