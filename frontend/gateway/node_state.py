@@ -685,8 +685,10 @@ class Gateway:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
         error = history_denial(principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
-            if error.sqlstate == "40001" and snapshot.is_in_routine:
-                context.refuse_snapshot("A function uses data that DDL has removed since the snapshot.")
+            if error.sqlstate == "40001":
+                if snapshot.is_in_routine:
+                    context.refuse_snapshot("A function uses a table that DDL has changed since the snapshot.")
+                raise error
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, error.sqlstate, error.hint)
             return PlannedStatement(bound, refusing, error.message)
         empty = next((one.relation.name for one in bound.required_privileges if _is_unpopulated(one.relation)), None)

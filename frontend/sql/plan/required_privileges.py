@@ -15,10 +15,13 @@ even when nested in a view without that option.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Set
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from frontend.access.acl import HISTORY
+from frontend.access.memberships import is_superuser
 from frontend.access.privileges import (
     Principal,
     denied,
@@ -41,6 +44,7 @@ from storage.catalog.objects import (
     READ_ALL_DATA_ROLE_OID,
     CatalogObject,
     Database,
+    EnumType,
     Role,
     Routine,
     Schema,
@@ -49,7 +53,8 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
-from storage.catalog.partitions import subtree
+from storage.catalog.partitions import ancestors, subtree
+from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation
@@ -245,7 +250,7 @@ class Snapshot(NamedTuple):
 
 
 def history_denial(
-    asking: Principal, required: Iterable[RequiredPrivileges], functions: frozenset[int], snapshot: Snapshot
+    asking: Principal, required: Collection[RequiredPrivileges], functions: frozenset[int], snapshot: Snapshot
 ) -> SqlError | None:
     """Return the error if a role may not use the old data at `snapshot`, or None if it may.
 
@@ -266,6 +271,9 @@ def history_denial(
         principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role, session_role)
         if not principal.is_superuser and not _may_read_past(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
+        if _has_newer_filter(asking, one, functions, snapshot):
+            hint = "Its columns have changed since, and so has a policy or function that may hide its data."
+            return SqlError("42501", f"permission denied to read {one.relation.name} at a past snapshot", hint=hint)
     return _old_definition_denial(asking, functions, snapshot.catalog)
 
 
@@ -380,36 +388,98 @@ def _has_moved_away(principal: Principal, one: RequiredPrivileges) -> bool:
     return now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
 
 
-def _superseded_denial(
-    asking: Principal, required: Iterable[RequiredPrivileges], snapshot: Snapshot
-) -> SqlError | None:
-    """Return the error if newer grants, policies, views or routines could show a role data that DDL removed before.
+def _has_newer_filter(asking: Principal, one: RequiredPrivileges, functions: Set[int], snapshot: Snapshot) -> bool:
+    """Check whether AS OF would hide a table's data with a policy or function that was written for other columns."""
+    then, now, current = one.relation, asking.catalog.objects.get(one.relation.oid), asking.catalog
+    if not (isinstance(then, Table) and isinstance(now, Table)):
+        return False
+    if not (is_secured(now, asking) or one.acting_role not in (None, asking.role)):
+        return False
+    routines = snapshot.stored.all_members(Routine) if any(map(is_routine, functions)) else ()
+    is_newer = then.policies != now.policies or any(current.objects.get(each.oid, each) != each for each in routines)
+    return is_newer and _has_other_names(then, snapshot.stored, current)
 
-    The session's own role counts even in a view or a definer, which may have hidden that data at the snapshot.
+
+def _has_other_names(then: Table, past: Catalog, current: Catalog) -> bool:
+    """Check whether a table's columns, attributes or enum labels have changed. Code can see those, as in to_jsonb."""
+    old, new = [
+        [(c.name, c.type, c.dropped, c.fields) for c in each.columns] for each in (then, current.table(then.oid))
+    ]
+    types = past.types if any(is_user_type(column.type) for column in then.columns) else ()
+    return old != new or any(
+        isinstance(each, EnumType)
+        and isinstance(now := current.objects.get(each.oid), EnumType)
+        and {*each.labels} - {*now.labels}
+        for each in types
+    )
+
+
+def _superseded_denial(
+    asking: Principal, required: Collection[RequiredPrivileges], snapshot: Snapshot
+) -> SqlError | None:
+    """Return 40001 if a statement would combine newer protection with tables that DDL has changed since the snapshot.
+
+    No committed state had that combination, so it could reveal data that was hidden both before and after.
     """
-    session = Principal(asking.catalog, asking.session_role)
-    if session.is_superuser and asking.is_superuser:
+    if asking.is_superuser and is_superuser(asking.catalog, asking.session_role):
         return None
-    doubtful: dict[int, str] = {}
-    for one in required:
-        if _has_moved_away(asking, one) or not all(
-            _is_current_or_known(each, one, snapshot) for each in (asking, session)
-        ):
-            doubtful[one.relation.oid] = one.relation.name
-    for oid, then in snapshot.stored.objects.items() if doubtful else ():
-        now = asking.catalog.objects.get(oid) or (snapshot.last_known(oid) if oid in doubtful else then)
+    doubtful = {each.oid: each.name for each in _superseded(asking, required, snapshot)}
+    old, current = snapshot.stored.objects, asking.catalog.objects
+    for oid in (*old, asking.role, asking.session_role) if doubtful else ():  # An importing role can be newer.
+        then = old.get(oid)
+        now = current.get(oid) or (snapshot.last_known(oid) if oid in doubtful else then)
         if now is not then and _protection(now) != _protection(then):
             message = f'could not serialize access due to a concurrent schema change of "{min(doubtful.values())}"'
             return SqlError("40001", message, hint="Run the transaction again.")
     return None
 
 
+def _superseded(
+    asking: Principal, required: Collection[RequiredPrivileges], snapshot: Snapshot
+) -> Iterator[Table | View | Sequence | VirtualRelation]:
+    """Yield the relations whose changes since the snapshot could matter to what a statement reveals.
+
+    Once a view, policy, routine or referential action is involved, any change of columns, storage or partitions can.
+    """
+    past, current, session = snapshot.stored, asking.catalog, Principal(asking.catalog, asking.session_role)
+    for one in required:
+        if _has_moved_away(asking, one) or not all(
+            _is_current_or_known(each, one, snapshot) for each in (asking, session)
+        ):
+            yield one.relation
+    reached = {
+        one.relation.oid: one.relation
+        for one in required
+        if isinstance(one.relation, Table) and one.needed() & {"w", "d"}
+    }
+    waiting = [*reached.values()]
+    for table in waiting:
+        for oid in {oid for each in (*ancestors(past, table), *subtree(past, table)) for oid in each.referenced_by}:
+            if oid not in reached:
+                waiting.append(reached.setdefault(oid, past.table(oid)))
+    named = [current.objects.get(one.relation.oid) for one in required]
+    if snapshot.is_in_routine or any(
+        isinstance(each, View) or (isinstance(each, Table) and is_secured(each, asking)) for each in named
+    ):
+        reached |= {one.relation.oid: one.relation for one in required if isinstance(one.relation, Table)}
+    for oid, then in reached.items():
+        now = current.objects.get(oid)
+        if (
+            not isinstance(now, Table)
+            or [each.storage for each in subtree(past, then)] != [each.storage for each in subtree(current, now)]
+            or _has_other_names(then, past, current)
+        ):
+            yield then
+
+
 def _protection(item: CatalogObject | None) -> object:
     """Return the part of an object that can decide what a role sees."""
     if isinstance(item, Role):
         return item.name, item.superuser, item.bypass_rls, item.member_of
+    if isinstance(item, Sequence):
+        return item.owner, item.schema, item.acl
     if not isinstance(item, Table):
-        return item if isinstance(item, Routine | View | Schema | Database) else None
+        return replace(item, version=0, comment=None) if isinstance(item, Routine | View | Schema | Database) else None
     column_acls = {column.number: column.acl for column in item.columns if column.acl}
     return item.owner, item.schema, item.acl, column_acls, item.row_security, item.row_security_forced, item.policies
 

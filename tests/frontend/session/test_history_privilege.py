@@ -219,6 +219,31 @@ def test_a_group_shows_only_the_time_of_the_membership(admin: Connection, eve: C
     assert_refused(eve, "SELECT ssn FROM t", before)
 
 
+def test_a_newer_mask_is_not_applied_to_former_column_names(admin: Connection, eve: Connection) -> None:
+    mask = "CREATE OR REPLACE FUNCTION mask(j jsonb) RETURNS jsonb RETURN j - '{}'"
+    admin.execute(f"{TABLE}; {mask.format('ssn')}; CREATE VIEW v AS SELECT mask(to_jsonb(t)) FROM t")
+    admin.execute("GRANT SELECT, HISTORY ON v TO eve")
+    place = position(admin)
+    admin.execute("ALTER TABLE t RENAME ssn TO number")
+    assert value(eve, f"TABLE v AS OF POSITION {place}") == {"id": 1}
+    admin.execute(mask.format("number"))
+    assert_refused(eve, "SELECT mask FROM v", place)
+
+
+def test_a_new_role_cannot_import_removed_rows(server: Server, admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; GRANT SELECT ON t TO staff")
+    eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    begin = (
+        f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{value(eve, 'SELECT pg_export_snapshot()')}'"
+    )
+    admin.execute("TRUNCATE t; CREATE ROLE importer LOGIN IN ROLE staff")
+    with (
+        server.connect(dbname=admin.info.dbname, user="importer") as late,
+        pytest.raises(psycopg.errors.SerializationFailure),
+    ):
+        late.execute(f"{begin}; TABLE t")
+
+
 def test_opening_a_schema_does_not_show_its_earlier_rows(admin: Connection, eve: Connection) -> None:
     admin.execute(f"CREATE SCHEMA closed; SET search_path = closed; {TABLE}; GRANT SELECT ON t TO eve")
     place = position(admin)
