@@ -73,7 +73,8 @@ from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, 
 from frontend.sql.parser.parameter_lists import ParameterLists, parse_lists
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
-from frontend.sql.plan.required_privileges import Snapshot, check_author, denial_message, history_denial
+from frontend.sql.plan.required_privileges import check_author, denial_message
+from frontend.sql.plan.snapshot_privileges import Snapshot, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics

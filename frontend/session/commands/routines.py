@@ -44,7 +44,7 @@ from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
-from frontend.sql.plan.required_privileges import require_definer, spans_migration
+from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch

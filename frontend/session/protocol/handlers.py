@@ -517,6 +517,8 @@ class Session(Client):
         if self.statements.has_plan(statement):
             self._describe(statement)
         else:
+            if self.block.must_plan_again and self.block.predict_conflict() is None:  # as for Parse
+                self.block.advance_snapshot()
             self.tasks.start(self._in_slices(partial(self._describe, statement), statement))
 
     def _describe(self, statement: PreparedStatement) -> None:

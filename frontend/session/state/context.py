@@ -25,7 +25,7 @@ from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, require_short, split_identifiers
 from frontend.sql.ddl.definitions import with_calls_resolved
-from frontend.sql.plan.required_privileges import newer_than_snapshot
+from frontend.sql.plan.snapshot_privileges import newer_than_snapshot
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.sql.system_catalog.text_search import configuration_setting

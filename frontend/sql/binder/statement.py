@@ -29,7 +29,8 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.required_privileges import RequiredPrivileges, newer_than_snapshot
+from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.snapshot_privileges import newer_than_snapshot
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids

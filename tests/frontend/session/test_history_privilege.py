@@ -244,6 +244,13 @@ def test_a_new_role_cannot_import_removed_rows(server: Server, admin: Connection
         late.execute(f"{begin}; TABLE t")
 
 
+def test_describe_follows_a_migration_under_read_committed(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; {VIEW}; GRANT SELECT ON v TO eve")
+    eve.execute("BEGIN; PREPARE p AS TABLE v; EXECUTE p")
+    admin.execute(f"ALTER TABLE t ADD c int; {GRANT}")
+    assert eve.pgconn.describe_prepared(b"p").error_message == b""
+
+
 def test_opening_a_schema_does_not_show_its_earlier_rows(admin: Connection, eve: Connection) -> None:
     admin.execute(f"CREATE SCHEMA closed; SET search_path = closed; {TABLE}; GRANT SELECT ON t TO eve")
     place = position(admin)
