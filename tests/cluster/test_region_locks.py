@@ -165,7 +165,8 @@ def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
     def client(number: int) -> list[str]:
         chance, failures = random.Random(number), []
         long = f"/* {'x' * TEXT_HERE_MAX} */" if SOAK else ""  # such a statement runs in a forked worker
-        with nodes[number % 3].connect(autocommit=False) as session:
+        # The test's own timeout cannot end this thread, so a wait without an end would block the whole run.
+        with nodes[number % 3].connect(autocommit=False, options="-c statement_timeout=10min") as session:
             for _ in range(80 if SOAK else 8):
                 chosen = chance.choices(_MIXED.strip().splitlines(), k=3)
                 try:

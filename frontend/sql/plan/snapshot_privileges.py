@@ -5,7 +5,7 @@ Grants, policies, views and routines are always the current ones, while tables a
 - Under AS OF, the role needs HISTORY, or must have had access at that time.
 - Under any old snapshot, protection and tables must not both have changed. No committed state had that combination, so
   it could reveal data that was hidden both before and after. The comparisons list what is harmless, so that a new
-  property of a table counts as a change.
+  property of a table counts as a change. Other objects, such as types, are compared only by name.
 """
 
 from __future__ import annotations
@@ -236,11 +236,20 @@ def _changed(reached: Iterable[object], past: Catalog, current: Catalog) -> Iter
     """
     for then in [each for table in reached if isinstance(table, Table) for each in subtree(past, table)]:
         now = current.objects.get(then.oid)
-        if not isinstance(now, Table) or _structure(then) != _structure(now) or {*then.indexes} - {*now.indexes}:
+        if (
+            not isinstance(now, Table)
+            or _structure(then) != _structure(now)
+            or _entries(past, then) - _entries(current, now)
+        ):
             yield then
     for oid, old in past.objects.items():
         if (new := current.objects.get(oid, old)) is not old and _names(old) - _names(new):
             yield old
+
+
+def _entries(catalog: Catalog, table: Table) -> set[tuple[int, int]]:
+    """Identify the contents of a table's indexes. REINDEX keeps the OID, but can store other results of a function."""
+    return {(index.oid, index.index_id) for index in catalog.indexes_of(table)}
 
 
 def _structure(table: Table) -> Table:
@@ -292,7 +301,7 @@ def _superseded(
 ) -> Iterator[CatalogObject | VirtualRelation]:
     """Yield the objects whose changes since the snapshot could matter to what a statement reveals.
 
-    A plain read depends only on removed data. With a view, policy, routine or write, any change can matter.
+    A plain read depends only on removed data. With a view, policy, routine, UPDATE or DELETE, any change can matter.
     """
     past, current, session = snapshot.stored, asking.catalog, Principal(asking.catalog, asking.session_role)
     for one in required:
