@@ -392,7 +392,7 @@ class LockTable:
             self._advance(key)
 
     def grant_after_downgrade(self, transaction: LockOwner) -> None:
-        """Grant locks to waiters that no longer conflict after `transaction` has undone some writes and row locks.
+        """Grant locks to waiters that no longer conflict after `transaction` has made or undone some writes.
 
         The transaction still holds its keys, but possibly at a lower strength. Nothing else would wake these waiters,
         and because they no longer have a blocker, deadlock detection would miss cycles that pass through them.
@@ -402,6 +402,14 @@ class LockTable:
         if len(keys) < len(self.queues) and self.queues.keys().isdisjoint(keys):
             return
         for key in [key for key in self.queues if self.held.get(key) is transaction]:
+            self._advance(key)
+
+    def grant_unblocked(self) -> None:
+        """Grant locks to all waiters that have no blocker any more. Called once a second.
+
+        The first use of a granted lock can weaken it (see `strength_of`), and the write path does not look for waiters.
+        """
+        for key in list(self.queues):
             self._advance(key)
 
     def _advance(self, key: LockKey) -> None:

@@ -41,6 +41,7 @@ def end_deadlocks(gateway: Gateway) -> None:
     """Break each wait cycle in the region by aborting, with 40P01, one statement that waits for an advisory lock."""
     if not (gateway.row_locks.queues or gateway.region.links):
         return
+    gateway.row_locks.grant_unblocked()
     if _advisory_waiters(gateway):
         numbers = {ticket.number for ticket in gateway.locks.queues()}
         gateway.region.ask_all(_WAITS, 0, _Waits, partial(_end_cycles, gateway, numbers))

@@ -79,11 +79,12 @@ class StatementRetry:
         self._block.advance_snapshot()
 
     def release_unneeded(self) -> None:
-        """Release the locks that the finished statement waited for but turned out not to need."""
+        """Pass on the locks that the finished statement waited for but did not need, or not at their full strength."""
         if self._waited_for:
             waited_for, self._waited_for = self._waited_for, []
             if self._block.transaction is not None:
                 self._block.transaction.release_unneeded(waited_for)
+                self._locks.grant_after_downgrade(self._block.transaction)
 
     def undo_if_conflicting(self, deadline: float) -> Generator[Signal, None, bool]:
         """Check whether the statement's writes conflict with another transaction, so that it must be retried.

@@ -110,3 +110,33 @@ def test_each_wait_has_the_current_lock_timeout(server: Server) -> None:
                 waiting.execute("update t set v = 2 where id = 1")
             assert raised.value.sqlstate == sqlstate
             waiting.execute("rollback")
+
+
+@pytest.mark.parametrize("condition", ["true", "v = 0"], ids=["by its retry", "by a later statement"])
+def test_a_foreign_key_check_continues_once_a_granted_lock_is_used_weakly(server: Server, condition: str) -> None:
+    """A lock that is granted but not used blocks KEY SHARE, and stops doing so when the holder updates the row."""
+    with (
+        ThreadPoolExecutor() as pool,
+        server.connect() as inserter,
+        server.connect() as updater,
+        server.connect() as first,
+    ):
+        first.execute(
+            "drop table if exists child, parent; create table parent (id int primary key, v int);"
+            "create table child (id int references parent); insert into parent values (1, 0)"
+        )
+        first.execute("begin; select from parent for update; update parent set v = 1")
+        updater.execute("begin")
+        running = []
+        for session, sql in (
+            (updater, f"update parent set v = 2 where id = 1 and {condition}"),
+            (inserter, "insert into child values (1)"),
+        ):
+            process_id = session.info.backend_pid
+            running.append(pool.submit(session.execute, sql))
+            while first.execute("select pg_blocking_pids(%s)", [process_id]).fetchone() == ([],):
+                time.sleep(0.005)
+        first.execute("commit")
+        if not running[0].result().rowcount:
+            updater.execute("update parent set v = 2 where id = 1")
+        assert running[1].result(timeout=60).rowcount == 1
