@@ -73,24 +73,30 @@ def is_redefined(then: Catalog, now: Catalog, oids: Iterable[int]) -> bool:
     A missing column need not be an error, because its name can also mean a parameter, an outer column or a function.
     Lost labels, triggers and constraints count too, and so do the types of columns, elements and bounds.
     """
-    todo, seen = set(oids), {0}
-    while todo := todo - seen:
-        seen.add(oid := todo.pop())
-        old: Any = then.user_type(oid) or then.relation_of_type(oid) or then.objects.get(oid)
-        if not isinstance(old, Table | View | UserType):
-            continue
+    for old in with_inner_types(then, oids):
         new: Any = now.objects.get(old.oid)
-        if new is None or _columns(old) != _columns(new) or (isinstance(old, Domain) and old != new):
+        if new is None or column_shapes(old) != column_shapes(new) or (isinstance(old, Domain) and old != new):
             return True
         for part in ("labels", "triggers", "constraints") if old is not new else ():
             if set(map(repr, getattr(old, part, ()))) - set(map(repr, getattr(new, part, ()))):
                 return True
-        todo.update([column[0] for column in _columns(old)])
-        todo.update([getattr(old, inner, 0) for inner in ("type", "subtype", "range")])
     return False
 
 
-def _columns(item: Table | View | UserType) -> list[tuple[int, int, int, str, int]]:
+def with_inner_types(catalog: Catalog, oids: Iterable[int]) -> Iterator[Table | View | UserType]:
+    """Yield the relations and user-defined types among `oids`, and those of their columns, elements and bounds."""
+    todo, seen = set(oids), {0}
+    while todo:
+        seen.add(oid := todo.pop())
+        item = catalog.user_type(oid) or catalog.relation_of_type(oid) or catalog.objects.get(oid)
+        if isinstance(item, Table | View | UserType):
+            yield item
+            inner = {getattr(item, name, 0) for name in ("type", "subtype", "range")}
+            todo |= inner.union([column[0] for column in column_shapes(item)]) - seen
+
+
+def column_shapes(item: Table | View | UserType) -> list[tuple[int, int, int, str, int]]:
+    """Return (type, typmod, number, name, collation) for each column or attribute that is not dropped."""
     columns = item.columns if isinstance(item, Table | View) else getattr(item, "attributes", ())
     return [(each.type, each.typmod, each.number, each.name, each.collation) for each in columns if not each.dropped]
 

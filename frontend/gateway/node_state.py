@@ -659,7 +659,11 @@ class Gateway:
                 variables=variables,
                 principal=principal,
             )
-            snapshot = Snapshot(catalog, context.catalog, reads_history, self.view.last_known, variables is not None)
+            snapshot = None
+            if reads_history or catalog.version != principal.catalog.version:
+                used = [*recording.dependencies.by_oid, *recording.dependencies.by_type]
+                is_in_routine = variables is not None
+                snapshot = Snapshot(catalog, context.catalog, reads_history, self.view.last_known, used, is_in_routine)
             planned = self._plan_bound(context, principal, bound, snapshot, recording, runs=runs)
         planned.dependencies = recording.dependencies
         return planned
@@ -669,12 +673,12 @@ class Gateway:
         context: PlanningContext,
         principal: Principal,
         bound: BoundStatement,
-        snapshot: Snapshot,
+        snapshot: Snapshot | None,
         catalog: RecordingCatalog,
         *,
         runs: bool,
     ) -> PlannedStatement:
-        """Plan a statement, or its refusal. `catalog` records the lookups in that of `snapshot`."""
+        """Plan a statement, or its refusal. `snapshot` is None if the statement has the current catalog."""
         if context.is_read_only_session:
             check_author(context, bound.required_privileges, bound.functions)
             if runs:
@@ -684,8 +688,7 @@ class Gateway:
         refused = denial_message(principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
-        error = history_denial(principal, bound.required_privileges, bound.functions, snapshot)
-        if error is not None:
+        if snapshot and (error := history_denial(principal, bound.required_privileges, bound.functions, snapshot)):
             if error.sqlstate == "40001":
                 if snapshot.is_in_routine:
                     context.refuse_snapshot("A function uses a table that DDL has changed since the snapshot.")

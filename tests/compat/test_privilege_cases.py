@@ -127,6 +127,22 @@ def test_revoking_connect_does_not_open_earlier_history(boreal: Server, oracle: 
         assert reader.run(past).sqlstate == "42501"
 
 
+def test_a_policy_needs_history_behind_an_invoker_view(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin, reader = pair.connect().boreal, pair.connect("sec_reader").boreal
+        admin.connection.execute(
+            """CREATE TABLE t AS SELECT 1; CREATE TABLE member AS SELECT;
+            CREATE VIEW v WITH (security_invoker) AS TABLE member; ALTER TABLE t ENABLE ROW LEVEL SECURITY;
+            CREATE POLICY p ON t USING (EXISTS (TABLE v));
+            GRANT SELECT ON t, v, member TO PUBLIC; GRANT HISTORY ON t, v TO PUBLIC"""
+        )
+        past = f"TABLE t AS OF POSITION {admin.values('SELECT max(position) FROM sys.journal')[0]}"
+        admin.connection.execute("DELETE FROM member")
+        assert reader.run(past).sqlstate == "42501"
+        admin.connection.execute("GRANT HISTORY ON member TO PUBLIC")
+        assert reader.values(past) == ["1"]
+
+
 def test_no_change_of_modes_makes_a_past_snapshot_writable(boreal: Server, oracle: Oracle) -> None:
     with Pair(boreal.dsn, oracle.dsn) as pair:
         session = pair.connect().boreal
@@ -256,6 +272,16 @@ def test_a_forked_worker_undoes_the_same_settings_as_the_node(boreal: Server, or
         for key, length in ((1, 1), (2, 3_000_000)):
             admin.execute(f"UPDATE o.parent SET a = a + 10 WHERE a = {key} AND repeat(a::text, {length}) > ''".encode())
             assert admin.execute("SHOW app.a").fetchall() == [(str(key + 10),)]
+
+
+def test_all_in_schema_includes_the_functions_of_an_extension(boreal: Server, oracle: Oracle) -> None:
+    """The oracle's only extension, pgvector, crashes on CPUs without AVX-512."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin, reader = pair.connect().boreal.connection, pair.connect("sec_reader").boreal
+        admin.execute("CREATE EXTENSION vector")
+        assert reader.values("SELECT vector_norm('[1]')") == ["1.0"]
+        admin.execute("REVOKE ALL ON ALL FUNCTIONS IN SCHEMA public FROM PUBLIC")
+        assert reader.run("SELECT vector_norm('[1]')").sqlstate == "42501"
 
 
 def test_the_view_of_an_extension_cannot_be_replaced(boreal: Server, oracle: Oracle) -> None:

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
-from frontend.sql.binder.statement import has_option
 from frontend.sql.executor.values import run_blocking
+from frontend.sql.plan.required_privileges import has_option
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.transaction.locks import UPDATE
 from frontend.transaction.transaction import TableLock, Transaction

@@ -31,10 +31,10 @@ from frontend.sql.binder.scopes import (
     make_join,
     set_lateral,
 )
-from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBinding, has_option, reference
+from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBinding, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
 from frontend.sql.plan.transition_tables import TransitionTable
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.types import oids

@@ -21,7 +21,7 @@ from frontend.builtin.lookup import is_routine, may_call_routine
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
-from frontend.settings.settings import parse_boolean, split_identifiers
+from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.collations import Derived, derive, inherit
 from frontend.sql.binder.definitions import StoredLiteral, Tree, stored_tree
 from frontend.sql.binder.types import Types
@@ -29,7 +29,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
 from frontend.sql.plan.snapshot_privileges import newer_than_snapshot
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
@@ -519,15 +519,6 @@ class StatementBinding:
                     message = f"could not determine data type of parameter ${item.number}"
                     raise SqlError("42P08", message, position=item.position or None)
         return tuple(self.parameters)
-
-
-def has_option(view: View, name: Literal["security_invoker", "security_barrier"]) -> bool:
-    """Check whether a view has the security_invoker or security_barrier option.
-
-    With security_invoker, the view's relations are read as the querying role instead of the owner. With
-    security_barrier, the view's own conditions are evaluated before the statement's.
-    """
-    return parse_boolean(view.options.get(name, "false")) is True
 
 
 _LIFTED_TYPES = {

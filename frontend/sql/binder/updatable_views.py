@@ -18,12 +18,12 @@ from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.from_items import find_relation, query_of, rename, table_item
 from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn, TableSource
-from frontend.sql.binder.statement import Query, StatementBinding, has_option
+from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.targets import bind_targets
 from frontend.sql.binder.write_targets import as_written, new_row_ids
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
 from storage.catalog.objects import Table, View
 
 MakeItem = Callable[[Table, str, RequiredPrivileges], NamespaceItem]

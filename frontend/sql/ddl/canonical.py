@@ -280,6 +280,8 @@ class _Printer:
             case logical.Not(operand=operand):
                 return f"(NOT {self.text(operand)})"
             case logical.NullTest(operand=operand, negated=negated, row=False):
+                if self.types.is_row(self.types.plain(operand.type)):  # IS NULL would test the fields.
+                    return f"({self.text(operand)} IS {'' if negated else 'NOT '}DISTINCT FROM NULL)"
                 return f"({self.text(operand)} IS {'NOT ' if negated else ''}NULL)"
             case logical.BooleanTest(operand=operand, test=test, negated=negated):
                 return f"({self.text(operand)} IS {'NOT ' if negated else ''}{test.upper()})"
@@ -344,7 +346,7 @@ class _Printer:
             raise _NotPrinted  # An omitted argument must follow later changes of its default.
         if not name.isidentifier():
             raise _NotPrinted
-        if is_user_type(node.type) and schema is None and is_known_type(proc.result_type):  # A range constructor.
+        if is_user_type(node.type) and schema is None and name in ("numrange", "nummultirange"):  # See `construct`.
             return f"{self.types.written(node.type)}({self.list(node.arguments)})"
         qualifier = "" if schema is None else f"{quote_identifier(schema)}."
         return f"{qualifier}{quote_identifier(name)}({self.list(node.arguments)})"

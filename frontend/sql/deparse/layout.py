@@ -151,9 +151,11 @@ def name_targets(query: Select, names: Sequence[str]) -> None:
     """Add explicit output column aliases in place: `names` at the top level, default names elsewhere."""
     expressions = [node.query for node in ast.nodes(query) if isinstance(node, ast.SubqueryExpression)]
     unnamed = {id(leaf) for inner in expressions for leaf in _leaves(inner)}
+    labels: dict[int, str] = {}
+    for scalar in filter(_is_scalar, reversed(list(ast.nodes(query)))):  # Inner subqueries can name outer ones.
+        labels[id(scalar)] = _first_label(scalar.query, labels)
     for node in ast.nodes(query):
         if isinstance(node, Select):
-            labels = {id(inner): _first_label(inner.query) for inner in ast.nodes(node.targets) if _is_scalar(inner)}
             for target in node.targets:
                 name = target.alias or label(target.expression, labels)
                 if name != NO_NAME or id(node) not in unnamed:
@@ -221,13 +223,13 @@ def _is_scalar(node: ast.Node) -> TypeGuard[ast.SubqueryExpression]:
     return isinstance(node, ast.SubqueryExpression) and node.kind == "scalar"
 
 
-def _first_label(query: Select) -> str:
+def _first_label(query: Select, labels: dict[int, str]) -> str:
     while query.operation is not None and query.left is not None:
         query = query.left
     if not query.targets:
         return NO_NAME
     first = query.targets[0]
-    return first.alias or label(first.expression, {})
+    return first.alias or label(first.expression, labels)
 
 
 def deparse_view(

@@ -16,7 +16,7 @@ even when nested in a view without that option.
 from __future__ import annotations
 
 from collections.abc import Iterable, Set
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from frontend.access.privileges import (
     Principal,
@@ -32,7 +32,7 @@ from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.settings import read_only
-from frontend.settings.settings import STATEMENT_AUTHOR
+from frontend.settings.settings import STATEMENT_AUTHOR, parse_boolean
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     READ_ALL_DATA_ROLE_OID,
@@ -114,6 +114,15 @@ class RequiredPrivileges:
             return False
         columns = {"r": self.selected, "a": self.inserted, "w": self.updated}
         return all(_on_columns(principal, now, letter, columns[letter]) for letter in missing)
+
+
+def has_option(view: View, name: Literal["security_invoker", "security_barrier"]) -> bool:
+    """Check whether a view has the security_invoker or security_barrier option.
+
+    With security_invoker, the view's relations are read as the querying role instead of the owner. With
+    security_barrier, the view's own conditions are evaluated before the statement's.
+    """
+    return parse_boolean(view.options.get(name, "false")) is True
 
 
 def _on_columns(principal: Principal, relation: Table | View, privilege_code: str, numbers: set[int]) -> bool:

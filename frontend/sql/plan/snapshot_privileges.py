@@ -5,7 +5,9 @@ Grants, policies, views and routines are always the current ones, while tables a
 - Under AS OF, the role needs HISTORY, or must have had access at that time.
 - Under any old snapshot, protection and tables must not both have changed. No committed state had that combination, so
   it could reveal data that was hidden both before and after. The comparisons list what is harmless, so that a new
-  property of a table counts as a change. Other objects, such as types, are compared only by name.
+  property of a table counts as a change.
+- Types and text search objects can themselves decide what a policy, view or SECURITY DEFINER routine hides. Those that
+  it can reach must not have changed at all.
 """
 
 from __future__ import annotations
@@ -25,22 +27,26 @@ from frontend.access.privileges import (
     is_secured,
     object_kind,
 )
-from frontend.builtin.lookup import is_routine
+from frontend.builtin.lookup import column_shapes, is_routine, with_inner_types
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.sql.plan.required_privileges import WHOLE_RELATION, RequiredPrivileges, old_definition_denial
+from frontend.sql.plan.required_privileges import WHOLE_RELATION, RequiredPrivileges, has_option, old_definition_denial
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     READ_ALL_DATA_ROLE_OID,
     CatalogObject,
     CompositeType,
     Database,
+    Domain,
     EnumType,
     Role,
     Routine,
     Schema,
     Sequence,
     Table,
+    TextSearchObject,
+    UserType,
     View,
     is_temporary,
 )
@@ -59,6 +65,7 @@ class Snapshot(NamedTuple):
         is_historical: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction
             began.
         last_known: Looks up an object by OID, and returns its current state or its state when it was dropped.
+        looked_up: The OIDs of the objects and row types that binding has looked up.
         is_in_routine: The statement is part of a routine's body.
     """
 
@@ -66,7 +73,8 @@ class Snapshot(NamedTuple):
     stored: Catalog
     is_historical: bool
     last_known: Callable[[int], CatalogObject | None]
-    is_in_routine: bool = False
+    looked_up: Collection[int]
+    is_in_routine: bool
 
 
 def history_denial(
@@ -79,8 +87,7 @@ def history_denial(
     current privileges with `denial_message`.
     """
     if not snapshot.is_historical:
-        is_current = snapshot.catalog.version == asking.catalog.version
-        return None if is_current else _superseded_denial(asking, required, snapshot)
+        return _superseded_denial(asking, required, functions, snapshot)
     if asking.is_superuser:
         return None
     required = sorted(required, key=lambda one: one.depth)
@@ -92,8 +99,13 @@ def history_denial(
         if not principal.is_superuser and not _may_read_past(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
     if _has_newer_filter(asking, required, functions, snapshot):
-        for changed in _changed([one.relation for one in required], snapshot.stored, asking.catalog):
+        past = snapshot.stored
+        for changed in _changed([one.relation for one in required], past.objects.values(), past, asking.catalog):
             hint = f'"{changed.name}" has changed since, and so has a policy or function that may hide data.'
+            return SqlError("42501", "permission denied to read this data at a past snapshot", hint=hint)
+    if any(_has_policies(asking, one) for one in required):
+        for changed in _redefined_for(functions, snapshot, asking.catalog):
+            hint = f'"{changed.name}" has changed since, and a policy may depend on it.'
             return SqlError("42501", "permission denied to read this data at a past snapshot", hint=hint)
     return old_definition_denial(asking, functions, snapshot.catalog)
 
@@ -122,8 +134,8 @@ def require_definer(context: Context, routine: Routine) -> None:
 def spans_migration(context: Context, definer: Routine) -> bool:
     """Check whether a call of a SECURITY DEFINER routine could combine newer code or grants with superseded objects.
 
-    The call is safe if the role could have run the same code at the snapshot, or if nothing but code has changed.
-    The check is coarse on purpose, because a body can reach objects in more ways than by their names.
+    The call is safe if the role could have run the same code with the same types at the snapshot, or if only code has
+    changed. The check is coarse on purpose, because a body can reach objects in more ways than by their names.
     """
     then, principal = context.catalog, context.principal
     if then is principal.catalog or principal.owns(definer) or context.reads_history:
@@ -132,7 +144,7 @@ def spans_migration(context: Context, definer: Routine) -> bool:
     if old_rest.items() <= rest.items():
         return False
     earlier = earlier_principal(principal, then)
-    return not (
+    return any(_redefined(old_rest.values(), principal.catalog)) or not (
         earlier is not None
         and definer.oid in old_code
         and old_code.items() <= code.items()
@@ -188,7 +200,11 @@ def _has_history_of_policies(principal: Principal, table: Table) -> bool:
     Subqueries in policies also read the old snapshot, in which a since-deleted membership row, for example, still
     exists.
     """
-    read = [principal.catalog.objects.get(oid) for policy in table.policies for oid in policy.depends_on]
+    oids, objects = [oid for policy in table.policies for oid in policy.depends_on], principal.catalog.objects
+    for oid in oids:
+        if isinstance(view := objects.get(oid), View) and has_option(view, "security_invoker"):
+            oids += set(view.depends_on).difference(oids)
+    read = map(objects.get, oids)
     return all(HISTORY in principal.relation_privileges(item) for item in read if isinstance(item, Table | View))
 
 
@@ -229,8 +245,10 @@ def _has_other_routines(past: Catalog, current: Catalog) -> bool:
     return old != new
 
 
-def _changed(reached: Iterable[object], past: Catalog, current: Catalog) -> Iterator[CatalogObject]:
-    """Yield the tables in `reached` whose definitions have changed, and all objects that have lost a name.
+def _changed(
+    reached: Iterable[object], named: Iterable[CatalogObject], past: Catalog, current: Catalog
+) -> Iterator[CatalogObject]:
+    """Yield the tables in `reached` whose definitions have changed, and the objects in `named` that have lost a name.
 
     Code can see the names of objects that it does not read, as in `to_jsonb(ROW(…)::a_type)` or `tableoid::regclass`.
     """
@@ -242,8 +260,8 @@ def _changed(reached: Iterable[object], past: Catalog, current: Catalog) -> Iter
             or _entries(past, then) - _entries(current, now)
         ):
             yield then
-    for oid, old in past.objects.items():
-        if (new := current.objects.get(oid, old)) is not old and _names(old) - _names(new):
+    for old in named:
+        if (new := current.objects.get(old.oid, old)) is not old and _names(old) - _names(new):
             yield old
 
 
@@ -273,15 +291,21 @@ def _names(item: CatalogObject) -> set[object]:
 
 
 def _superseded_denial(
-    asking: Principal, required: Collection[RequiredPrivileges], snapshot: Snapshot
+    asking: Principal, required: Collection[RequiredPrivileges], functions: Set[int], snapshot: Snapshot
 ) -> SqlError | None:
     """Return 40001 if a statement would combine newer protection with tables that have changed since the snapshot."""
-    if asking.is_superuser and is_superuser(asking.catalog, asking.session_role):
+    # COMMIT checks only the versions of the domains that a statement converts to, and not those inside other types.
+    written = with_inner_types(snapshot.stored, [one.relation.oid for one in required if one.inserted or one.updated])
+    names = [each.name for each in _redefined(written, asking.catalog) if isinstance(each, Domain)]
+    if not (asking.is_superuser and is_superuser(asking.catalog, asking.session_role)):
+        doubtful = {each.oid: each.name for each in _superseded(asking, required, snapshot)}
+        if doubtful and _has_other_protection(asking, doubtful, snapshot):
+            names += doubtful.values()
+        if _is_filtered(asking, required):
+            names += [each.name for each in _redefined_for(functions, snapshot, asking.catalog)]
+    if not names:
         return None
-    doubtful = {each.oid: each.name for each in _superseded(asking, required, snapshot)}
-    if not (doubtful and _has_other_protection(asking, doubtful, snapshot)):
-        return None
-    message = f'could not serialize access due to a concurrent schema change of "{min(doubtful.values())}"'
+    message = f'could not serialize access due to a concurrent schema change of "{min(names)}"'
     return SqlError("40001", message, hint="Run the transaction again.")
 
 
@@ -301,7 +325,7 @@ def _superseded(
 ) -> Iterator[CatalogObject | VirtualRelation]:
     """Yield the objects whose changes since the snapshot could matter to what a statement reveals.
 
-    A plain read depends only on removed data. With a view, policy, routine, UPDATE or DELETE, any change can matter.
+    A plain read depends only on removed data. With a view, policy, routine or write, any change can matter.
     """
     past, current, session = snapshot.stored, asking.catalog, Principal(asking.catalog, asking.session_role)
     for one in required:
@@ -319,13 +343,63 @@ def _superseded(
         for oid in {oid for each in (*ancestors(past, table), *subtree(past, table)) for oid in each.referenced_by}:
             if oid not in reached:
                 waiting.append(reached.setdefault(oid, past.table(oid)))
-    named = [current.objects.get(one.relation.oid) for one in required]
-    if snapshot.is_in_routine or any(
-        isinstance(each, View) or (isinstance(each, Table) and is_secured(each, asking)) for each in named
-    ):
-        reached |= {one.relation.oid: one.relation for one in required if isinstance(one.relation, Table)}
+    runs_current_code = snapshot.is_in_routine or _is_filtered(asking, required)
+    for one in required:
+        if isinstance(one.relation, Table) and (runs_current_code or "a" in one.needed()):
+            reached[one.relation.oid] = one.relation
     if reached:
-        yield from _changed(reached.values(), past, current)
+        named = past.objects.values() if runs_current_code else with_inner_types(past, reached)
+        yield from _changed(reached.values(), named, past, current)
+
+
+def _is_filtered(asking: Principal, required: Collection[RequiredPrivileges]) -> bool:
+    return any(isinstance(one.relation, View) or _has_policies(asking, one) for one in required)
+
+
+def _has_policies(asking: Principal, one: RequiredPrivileges) -> bool:
+    now = asking.catalog.objects.get(one.relation.oid, one.relation)
+    return isinstance(now, Table) and is_secured(now, Principal(asking.catalog, one.acting_role or asking.role))
+
+
+def _redefined_for(functions: Set[int], snapshot: Snapshot, current: Catalog) -> Iterator[CatalogObject]:
+    """Yield the `_redefined` objects that a statement can reach. That is all of them if it runs code that it has not
+    bound, or finds objects while it runs.
+    """
+    past = snapshot.stored
+    reached = list(with_inner_types(past, snapshot.looked_up))
+    if any(map(_finds_objects, functions)) or any(isinstance(each, Domain) and each.constraints for each in reached):
+        yield from _redefined(past.objects.values(), current)
+        return
+    for old in _redefined(reached, current):
+        # No row of the snapshot has a newer label, and the input of one fails.
+        if not isinstance(old, EnumType) or _names(old) - _names(current.objects.get(old.oid, old)):
+            yield old
+
+
+def _finds_objects(function: int) -> bool:
+    if is_routine(function):
+        return True
+    proc = proc_by_oid(function)
+    return proc.name.startswith(("pg_input_", "enum_range", "enum_first", "enum_last", "to_reg")) or any(
+        word in proc.source for word in ("ts_", "tsvector", "tsquery")
+    )
+
+
+def _redefined(objects: Iterable[CatalogObject], current: Catalog) -> Iterator[CatalogObject]:
+    """Yield the types, row types and text search objects that have changed, and the schemas that have other names."""
+    for old in objects:
+        if (new := current.objects.get(old.oid)) is old:
+            continue
+        if isinstance(old, UserType | TextSearchObject):
+            if new is None or new != replace(
+                old, version=new.version, owner=new.owner, acl=new.acl, comment=new.comment
+            ):
+                yield old
+        elif isinstance(old, Table | View) and isinstance(new, Table | View):
+            if set(column_shapes(old)) - set(column_shapes(new)):
+                yield old
+        elif isinstance(new, Schema) and new.name != old.name:
+            yield old
 
 
 def _protection(item: CatalogObject | None) -> object:
@@ -334,8 +408,10 @@ def _protection(item: CatalogObject | None) -> object:
         return item.name, item.superuser, item.bypass_rls, item.member_of
     if isinstance(item, Sequence):
         return item.owner, item.schema, item.acl
+    if isinstance(item, View):  # It keeps the name that it had at the snapshot.
+        return replace(item, version=0, comment=None, name="")
     if not isinstance(item, Table):
-        return replace(item, version=0, comment=None) if isinstance(item, Routine | View | Schema | Database) else None
+        return replace(item, version=0, comment=None) if isinstance(item, Routine | Schema | Database) else None
     column_acls = {column.number: column.acl for column in item.columns if column.acl}
     return item.owner, item.schema, item.acl, column_acls, item.row_security, item.row_security_forced, item.policies
 

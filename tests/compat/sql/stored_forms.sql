@@ -1,0 +1,24 @@
+-- Expressions whose stored text could easily mean something else; see test_stored_meaning.py.
+CREATE TYPE e AS ENUM ('a', 'b');
+CREATE TYPE c AS (x int, y text);
+CREATE TYPE r AS RANGE (subtype = float8);
+CREATE DOMAIN d AS varchar(3);
+CREATE DOMAIN n AS numeric(5,1);
+CREATE TABLE t (e e, c c, r r, d d, a int[], s text, b char(4), f real, i int, u numeric, z bit(3));
+INSERT INTO t VALUES ('a', '(1,)', '[1,2]', 'ab', '{1,2}', 'abcde', 'ab', 0.1, -2, 1.26, '101');
+SELECT enum_last(e)::text, enum_range(e)::text[], array_append(ARRAY[e], 'b')::text, range_merge(r, r(3, 4))::text FROM t;
+SELECT json_populate_record(c, '{"x": 2}')::text, multirange(r)::text, r_multirange(r, r)::text, r_multirange()::text FROM t;
+SELECT a IN ('{1,2}', '{3}'), a NOT IN ('{1}', '{3}'), c IN ('(1,)'::c, '(2,)'::c), (i, s) IN ((-2, 'abcde'), (1, '')) FROM t;
+SELECT f IN (0.1, 0.2), f = 0.1, f IN (0.1), b IN ('ab ', 'c'), b IN (s, 'ab '), d IN ('ab', 'abcd'), i IN (1.5, -2) FROM t;
+SELECT s::d::text, s::varchar(2)::d::text, s::char, s::bpchar, b::text || '|', u::n::text, u::numeric(5,1)::numeric(5,2) FROM t;
+SELECT u::int::numeric(5,2), i::bit(4), z::bit, z::varbit(2), z = B'101', z = '101', b = 'ab', b LIKE 'ab%', 'ab'::"char" FROM t;
+SELECT i::bit(4)::bit(2), i::bit(4)::int, 'abcd'::varchar(2), 1.26::numeric(5,1), ARRAY[u]::numeric(5,1)[], ARRAY[s]::char(2)[] FROM t;
+SELECT c IS NULL, c IS NOT NULL, c IS DISTINCT FROM NULL, c IS NOT DISTINCT FROM NULL, ROW(i, NULL) IS DISTINCT FROM NULL FROM t;
+SELECT NULL::c IS NULL, '(,)'::c IS NULL, '(,)'::c IS NOT DISTINCT FROM NULL, (c).x, x(c), t::text, t.i FROM t;
+SELECT - i ^ 2, -2 ^ 2, - - i, -2147483648, 9223372036854775808, 1e3, 1e30, -0.0, '-0'::float8, 1::int2 + i FROM t;
+SELECT NULLIF(i, 2.5), NULLIF(f, 0.1), i IS DISTINCT FROM 2.5, COALESCE(b, s) || '|', GREATEST(b, d) || '|', NULLIF(b, s) FROM t;
+SELECT i BETWEEN SYMMETRIC 1 AND -3, s NOT LIKE ALL ('{x%,y%}'), s LIKE 'a#b%' ESCAPE '#', s SIMILAR TO 'a%', 1 = ANY (a) FROM t;
+SELECT make_interval(days => i), '1'::interval hour, interval '1:30' minute to second, '1 day 2:00'::interval::interval day FROM t;
+SELECT CASE i WHEN -2 THEN b ELSE 'x' END, CASE WHEN i > 0 THEN d END::text, ARRAY[a, a], ARRAY[d]::text, a[1:1], left(s, 2) FROM t;
+SELECT concat(NULL, 'a'), concat(VARIADIC a), s || i, a || '{3}', pg_typeof('a')::text, pg_typeof(NULL)::text, text(i), "numeric"(i) FROM t;
+SELECT (SELECT (SELECT s)), (SELECT (SELECT i))::text FROM t;

@@ -1,0 +1,111 @@
+"""Storing an expression or a query does not change its result.
+
+Method: run the scripts in sql/. Store each query as a view, and each expression of a simple query as a policy. The
+view, and the texts that a dump would have, must give the rows of the original.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg.pq import TransactionStatus
+
+from frontend.sql.deparse.statements import deparse_expression
+from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse
+from tests.compat.differential import Side, parse_script
+from tests.compat.test_sql import SCRIPTS
+from tests.server import Server
+from tests.soak import SOAK
+
+Connection = psycopg.Connection[Any]
+SLICE = ("enums", "stored_forms")
+_SKIPPED = re.compile(
+    r"\bpg_(?!typeof|input)|information_schema|\b(xmax|ctid)\b|random|current_query|\bINTO\b", re.IGNORECASE
+)
+"""Queries that see the probe, vary, or have system columns, which a policy cannot use."""
+_STATE = "SELECT current_user, current_setting('search_path'), current_setting('restrict_nonsystem_relation_kind')"
+_CANNOT_BE_STORED = ("42803", "42P20", "0A000", "42809", "42P16", "42701")
+"""Aggregates, window functions and sets in a policy, a policy on a view, and pseudo-types or equal names in a view."""
+
+
+@pytest.fixture(scope="module")
+def boreal() -> Iterator[Server]:
+    """Yield a node of this module's own, because the scripts leave objects that the oracle would not have."""
+    with Server() as server:
+        yield server
+
+
+def _rows(connection: Connection, sql: str) -> list[str] | str:
+    """Return the sorted rows of a query as text, or its error."""
+    try:
+        with connection.transaction(force_rollback=True):
+            return sorted([row for (row,) in connection.execute(f"SELECT ROW(q.*)::text FROM ({sql}\n) q".encode())])
+    except psycopg.Error as error:
+        return f"{error.sqlstate} {error}"
+
+
+def _probes(sql: str) -> Iterator[tuple[str, str, str]]:
+    """Yield (query, DDL that stores it, query for the texts of equivalent queries)."""
+    view = f"CREATE VIEW probe AS SELECT ROW(q.*)::text FROM ({sql}\n) q"
+    yield view.partition(" AS ")[2], view, "VALUES ('TABLE probe'), (rtrim(pg_get_viewdef('probe'), ';'))"
+    node = parse(sql)[0].statement
+    assert isinstance(node, ast.Select)
+    tables = [item.relation.name for item in node.from_ if isinstance(item, ast.TableItem)] or ["one_row"]
+    for target in node.targets:
+        value = f"({deparse_expression(target.expression)})::text"
+        yield (
+            f"SELECT {value} FROM {tables[0]}",
+            f"CREATE POLICY probe ON {tables[0]} USING (is_set({value}))",
+            f"""SELECT format('SELECT %s FROM {tables[0]}', substring(qual, '(?s)is_set(.*)'))
+                FROM pg_policies WHERE policyname = 'probe'""",
+        )
+
+
+def _differences(connection: Connection, sql: str) -> Iterator[str]:
+    """Yield a description of the difference for each comparison, or "" if there is none."""
+    for query, ddl, stored in _probes(sql):
+        with connection.transaction(force_rollback=True):
+            expected = _rows(connection, query)
+            if isinstance(expected, str) or expected != _rows(connection, query):
+                continue
+            try:
+                connection.execute(ddl.encode())
+            except psycopg.Error as error:
+                if error.sqlstate not in _CANNOT_BE_STORED:
+                    yield f"{ddl}\n  {error.sqlstate} {error}"
+                continue
+            for (text,) in connection.execute(stored.encode()).fetchall():
+                found = _rows(connection, text)
+                yield "" if found == expected else f"{query}\n  {text}\n  {expected!s:.200}\n  {found!s:.200}"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("script", [each for each in SCRIPTS if SOAK or each.stem in SLICE], ids=lambda path: path.stem)
+def test_script(boreal: Server, script: Path) -> None:
+    found: list[str] = []
+    with closing(Side(boreal.dsn, script.stem, "simple")) as side:
+        side.connection("one")
+        (connection,) = side.connections.values()
+        connection.prepare_threshold = None
+        connection.execute("CREATE TABLE one_row AS SELECT; CREATE FUNCTION is_set(text) RETURNS bool RETURN true")
+        state = _rows(connection, _STATE)
+        for query in parse_script(script.read_text()):
+            sql = query.sql.strip().rstrip(";")
+            is_idle = len(side.connections) == 1 and connection.info.transaction_status == TransactionStatus.IDLE
+            if (
+                is_idle
+                and not _SKIPPED.search(sql)
+                and isinstance(_rows(connection, sql), list)
+                and _rows(connection, _STATE) == state
+            ):
+                found += _differences(connection, sql)
+            side.ask(query)
+    assert not any(found), "\n".join(filter(None, found))
+    assert len(found) > 100 or script.stem not in SLICE
