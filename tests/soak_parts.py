@@ -46,7 +46,7 @@ PARTS = {
     "compat": Part(("tests/compat",)),
     "generated": Part(_files("compat", "generated")),
     "random-cases": Part(_files("compat", "random_routines random_security random_values interleavings")),
-    **_shares("metamorphic", 2, Part(("tests/metamorphic",))),
+    **_shares("metamorphic", 6, Part(_files("metamorphic", "histories"))),
     "deploy": Part(("tests/deploy", "tests/loadtest")),
     "cluster": Part(("tests/cluster",)),
     "role-faults": Part(("tests/cluster/test_role_faults.py",), 0),

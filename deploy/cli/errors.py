@@ -205,8 +205,8 @@ def _no_node_hint() -> str:
     demos = ""
     for directory in Path(tempfile.gettempdir()).glob(f"{DEMO_PREFIX}*"):
         with suppress(FileNotFoundError, NotADirectoryError):  # the demo has just ended, or this is not one
-            if directory.lstat().st_uid == os.getuid() and holder(directory) is not None:
-                demos += f"\nFor the running `boreal demo`, use --data {shlex.quote(str(directory))}"
+            if directory.lstat().st_uid == os.getuid() and (process := holder(directory)) is not None:
+                demos += f"\nFor `boreal demo` with process ID {process}, use --data {shlex.quote(str(directory))}"
     return f"Name the node's data directory with --data; `boreal start` prints it.{demos}"
 
 

@@ -97,7 +97,7 @@ def erase(
     yes: bool,
     as_json: bool,
 ) -> None:
-    """Erase all values that were deleted or overwritten before a time, on every node.
+    """Erase values deleted or overwritten before a time, on every node.
 
     This removes the journal, AS OF and sys.journal up to that time, for all databases, and cannot be undone. Current
     data is not changed. The journal's last 15 minutes (three times conflict_window_seconds) are always kept, so erasing

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.metamorphic.runs import ROUND_HISTORIES, Run
+from tests.metamorphic.runs import Run
 from tests.oracle import Oracle, icu_oracle, needs_icu
 from tests.soak import SOAK, soak
 
-ROUNDS = [range(start, start + ROUND_HISTORIES) for start in range(0, 200, ROUND_HISTORIES)] if SOAK else [range(2)]
+ROUNDS = [range(start, start + 20) for start in range(0, 200, 20)] if SOAK else [range(2)]
 
 
 @pytest.mark.timeout(3600 if SOAK else 900)
@@ -29,7 +29,8 @@ def test_histories(oracle: Oracle, seeds: range) -> None:
 @soak
 @needs_icu
 @pytest.mark.timeout(3600)
-def test_histories_under_the_default_locale() -> None:
+@pytest.mark.parametrize("seeds", ROUNDS[:2], ids=str)
+def test_histories_under_the_default_locale(seeds: range) -> None:
     with icu_oracle() as oracle:
-        reports = list(Run(oracle.dsn, has_icu=True, has_gateways=False).round(range(ROUND_HISTORIES)))
+        reports = list(Run(oracle.dsn, has_icu=True, has_gateways=False).round(seeds))
     assert not reports, "\n\n".join(reports)
