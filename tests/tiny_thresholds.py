@@ -34,7 +34,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.gateway.plan_variants": {"CUSTOM_COST_MIN": 300.0},
     "frontend.gateway.node_state": {"LARGE_TRANSACTION_WRITES": 200, "FRAGMENT_BYTES": 4096, "PARSED_TEXT_MAX": 200},
     "frontend.transaction.read_set": {"KEYS_MAX": 16, "RANGES_MAX": 4},
-    "frontend.transaction.transaction": {"UNDO_BATCH_SIZE": 7},
+    "frontend.transaction.write_buffer": {"UNDO_BATCH_SIZE": 7},
     "frontend.transaction.write_only_buffer": {"CHUNK_WRITES": 50},
     "frontend.offload.state_transfer": {"PACKET_WRITES": 7},
     "frontend.offload.worker_pool": {"NICENESS": 0},  # most statements are forked, and would starve on a busy machine

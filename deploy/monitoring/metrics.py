@@ -6,7 +6,7 @@
   reachable.
 - Occurrences are counted where they happen, in a plain attribute (`self.made += 1`) or, with a label, in a
   `collections.Counter` (`errors_sent[sqlstate] += 1`), which `value` reads. Session activity is counted in the shared
-  `Gateway`; `TransactionBlock._decided` is where a change is known to have committed. Counters live as long as the
+  `Gateway`; `SessionCommit._decided` is where a change is known to have committed. Counters live as long as the
   process, as Prometheus expects.
 - Durations are recorded where they happen, in a `journal.histogram.Histogram` (`self.commits.observe(seconds)`), which
   `value` returns.
@@ -140,7 +140,7 @@ class Metric(NamedTuple):
 
 def transactions_open(gateway: Gateway) -> int:
     """Count the sessions that are inside a transaction block."""
-    return sum(session.block.status != "I" for session in gateway.sessions)
+    return sum(session.transaction_status != "I" for session in gateway.sessions)
 
 
 def lock_waiting(gateway: Gateway) -> int:

@@ -424,7 +424,7 @@ class SqlPart(ABC):
         """Fill in the fields of the status that concern sessions."""
         gateway = self.gateway
         status.sessions = len(gateway.sessions)
-        status.transactions_open = sum(session.block.status != "I" for session in gateway.sessions)
+        status.transactions_open = sum(session.transaction_status != "I" for session in gateway.sessions)
         relation, status.refused_per_minute = gateway.conflicts.most_contended(postgres_now() - MINUTE_US)
         if relation:
             found = gateway.view.catalogs.find(relation)

@@ -57,7 +57,8 @@ from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.locks import UPDATE as EXCLUSIVE
 from frontend.transaction.meter import Meter, MeteredScan
 from frontend.transaction.remote_locks import Requester
-from frontend.transaction.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
+from frontend.transaction.transaction import Transaction
+from frontend.transaction.write_buffer import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE
 from journal.errors import NodeFatal
 from journal.event import Outcome, Provenance, Verdict
 from storage import waiting
@@ -535,7 +536,7 @@ class IndexBuilds:
         stored = transaction.store.scan(job.after or low, keys.successor(low), transaction.snapshot)
         scan = MeteredScan(stored, work.meter)
         last, count, rows_max = job.after, 0, work.batch_rows_max
-        while not scan.done and count < rows_max and transaction.bytes < BYTES_MAX:
+        while not scan.done and count < rows_max and transaction.buffer.bytes < BYTES_MAX:
             pairs = scan.fetch(min(CHUNK_ROWS, rows_max - count))
             if transaction.store.is_remote:
                 entries = (entry for key, value in pairs for entry, _, _ in entries_of(decode(value), key))
@@ -543,7 +544,7 @@ class IndexBuilds:
             for key, value in pairs:
                 if key == job.after:
                     continue
-                if transaction.bytes >= BYTES_MAX:
+                if transaction.buffer.bytes >= BYTES_MAX:
                     work.batch_rows_max = count  # the next batch should not fetch many more rows than fit
                     return _with_progress(job, last, count), False
                 row = decode(value)
@@ -562,7 +563,7 @@ class IndexBuilds:
                     if not count:
                         raise
                     return _with_progress(job, last, count), False
-                transaction.reads.append(key)
+                transaction.reads.keys.append(key)
                 last = key
                 count += 1
             yield 0

@@ -56,7 +56,7 @@ def derive_index(
         room_bytes: Returns the free disk space of the fullest member, beyond its reserve.
         first: The result of `storage.mvcc.derived_indexes.first_step`.
     """
-    buffer, storage = transaction.write_only, int.from_bytes(first[0][:4])
+    buffer, storage = transaction.buffer.write_only, int.from_bytes(first[0][:4])
     # A storage view has only committed rows, and the transaction cannot read the entries.
     if buffer is None or buffer or any(key >= FIRST_TABLE for key in transaction.writes):
         return False
@@ -87,7 +87,7 @@ def derive_index(
     transaction.meter.read += derivation.read_bytes
     sizes = derivation.entry_sizes.items()
     transaction.meter.written += sum([max(size, ACCESS_BYTES_MIN) * count for size, count in sizes])
-    transaction.ranges.append((NODE_PREFIX, keys.successor(NODE_PREFIX)))  # A first storage node may register.
+    transaction.reads.ranges.append((NODE_PREFIX, keys.successor(NODE_PREFIX)))  # A first storage node may register.
     transaction.put(DERIVED_KEY, b"\1", int(WriteKind.UNCHECKED))
     return True
 

@@ -84,9 +84,9 @@ from frontend.stream.tail import JournalTailer
 from frontend.transaction.commit_errors import NO_ROOM_FOR_RANGE
 from frontend.transaction.conflict_log import ConflictLog
 from frontend.transaction.locks import LockTable
+from frontend.transaction.proposals import build_chunks, build_header, build_proposal
 from frontend.transaction.proposer import Proposer
 from frontend.transaction.transaction import Transaction
-from frontend.transaction.write_only_buffer import merge_if_small
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
 from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
@@ -222,10 +222,6 @@ class OpenBlock(Protocol):
     """The transaction state of a session, as the gateway sees it."""
 
     @property
-    def status(self) -> TransactionStatus:
-        """Return the transaction status: idle, in a transaction block, or in a failed transaction block."""
-
-    @property
     def transaction(self) -> Transaction | None:
         """Return the current transaction, or None until its snapshot is fixed."""
 
@@ -243,6 +239,9 @@ class OpenSession(Protocol):
 
     @property
     def block(self) -> OpenBlock: ...
+
+    @property
+    def transaction_status(self) -> TransactionStatus: ...
 
     @property
     def login(self) -> LoggedIn: ...
@@ -844,26 +843,28 @@ class Gateway:
         If the transaction commits, the callback runs after this node's storage view has applied the event.
         """
         transaction.proposed = True
-        merge_if_small(transaction)
+        buffer = transaction.buffer
+        if buffer.write_only is not None:
+            buffer.merge_if_small()
         if (room := self.view.disk_room) is not None:
-            if transaction.bytes > room.transaction_bytes_max and _writes_tables(transaction):
+            if buffer.bytes > room.transaction_bytes_max and _writes_tables(transaction):
                 _delayed(0, callback, Verdict(Outcome.DISK_FULL, reason=NO_ROOM_FOR_RANGE))
                 return
-            if seconds := max(self.view.write_delay_seconds, room.delay_seconds(transaction.bytes)):
+            if seconds := max(self.view.write_delay_seconds, room.delay_seconds(buffer.bytes)):
                 callback = partial(_delayed, seconds, callback)
         if (
-            transaction.write_only is None
-            and transaction.bytes <= LARGE_TRANSACTION_BYTES
-            and len(transaction.writes) <= LARGE_TRANSACTION_WRITES
+            buffer.write_only is None
+            and buffer.bytes <= LARGE_TRANSACTION_BYTES
+            and len(buffer.writes) <= LARGE_TRANSACTION_WRITES
             and self.view.snapshot - transaction.snapshot < OLD_US
         ):
-            self.journal.propose(transaction.proposal(provenance, metadata), callback)
+            self.journal.propose(build_proposal(transaction, provenance, metadata), callback)
         else:
-            chunks = transaction.chunks(FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
+            chunks = build_chunks(transaction, FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
             begun = None
-            if transaction.write_only is not None:
-                begun, transaction.write_only.begun = transaction.write_only.begun, None
-            self.journal.propose_large(transaction.header(provenance), chunks, callback, begun)
+            if buffer.write_only is not None:
+                begun, buffer.write_only.begun = buffer.write_only.begun, None
+            self.journal.propose_large(build_header(transaction, provenance), chunks, callback, begun)
 
 
 def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdict) -> None:
@@ -873,7 +874,7 @@ def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdi
 
 def _writes_tables(transaction: Transaction) -> bool:
     """Check whether a transaction writes any keys that the storage nodes have. DROP TABLE, for one, does not."""
-    return transaction.write_only is not None or any(key >= FIRST_TABLE for key in transaction.writes)
+    return transaction.buffer.write_only is not None or any(key >= FIRST_TABLE for key in transaction.buffer.writes)
 
 
 def _require_no_effects(bound: BoundStatement, *, is_rollback_only: bool) -> None:

@@ -76,7 +76,7 @@ class Notifications:
     def _applied(self, events: Sequence[Event]) -> None:
         """Deliver the notifications in the applied events.
 
-        A large transaction has its notifications in the last part of its event (`Transaction.header`). Hot path: runs
+        A large transaction has its notifications in the last part of its event (`build_header`). Hot path: runs
         for every event while any session listens.
         """
         for event in events:

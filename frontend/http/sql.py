@@ -206,7 +206,12 @@ class _Request:
                 await replies.until(b"Z")
             except ServerError:
                 session = cast("Client", cast("PostgresConnection", tunnel.protocol).session)
-                if script.is_batch or tunnel.is_closing() or not session.block.may_retry or perf_counter() > deadline:
+                if (
+                    script.is_batch
+                    or tunnel.is_closing()
+                    or not session.block.commit.may_retry
+                    or perf_counter() > deadline
+                ):
                     raise
             else:
                 return results

@@ -26,7 +26,7 @@ class WorkerLink(Protocol):
         """Send a request for this session to the node, and return its result or raise its error."""
 
     def end_retries(self) -> None:
-        """Make the node call `Transaction.end_retries`. If that raises a conflict, the node kills the worker."""
+        """Make the node call `lock_requests.end_retries`. If that raises a conflict, the node kills the worker."""
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
         """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit.
@@ -39,6 +39,12 @@ class WorkerLink(Protocol):
         """Report the exception that ended the statement to the node, and exit."""
 
 
+class OffloadConstraintState(Protocol):
+    """The deferred checks that run at COMMIT."""
+
+    pending: list[Any]
+
+
 class OffloadBlockState(Protocol):
     """The parts of a session's transaction block that offloading to a forked worker uses."""
 
@@ -46,8 +52,7 @@ class OffloadBlockState(Protocol):
     def transaction(self) -> Transaction | None: ...
 
     @property
-    def deferred(self) -> list[Any]:
-        """Return the deferred checks that run at COMMIT."""
+    def constraints(self) -> OffloadConstraintState: ...
 
     @property
     def counts(self) -> Counts:

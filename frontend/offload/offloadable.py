@@ -109,5 +109,7 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
 
 def _may_fork(session: OffloadableSession) -> bool:
     transaction = session.block.transaction
-    is_portable = transaction is not None and len(transaction.writes) <= WRITES_MAX and not transaction.stays_in_node
+    is_portable = (
+        transaction is not None and len(transaction.buffer.writes) <= WRITES_MAX and not transaction.stays_in_node
+    )
     return is_portable and session.workers.has_room(session.context.login_role_oid)

@@ -6,7 +6,7 @@
             before.acquired_locks()          new locks, in batches
             before.writes()                  new writes, in batches
             before.rest(session)             all other changes, which are small
-    node    LockTable.take_from_worker, Transaction.take_writes, and SessionChanges.apply update the session
+    node    LockTable.take_from_worker, WriteBuffer.take_writes, and SessionChanges.apply update the session
 
 Afterwards the session is in the same state as if the statement had run in the node.
 
@@ -15,7 +15,7 @@ already knows everything up to the fork. A statement that hit a lock conflict an
 it acquired. Settings and sequences always stay in the node, where the worker accesses them by request
 (`frontend.offload.worker`).
 
-This module is deliberately coupled to the internals of `frontend.transaction.transaction`.
+This module is deliberately coupled to the internals of `Transaction` and `WriteBuffer`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.transaction.locks import LockKey
-from frontend.transaction.transaction import Transaction, Write
+from frontend.transaction.transaction import Transaction
+from frontend.transaction.write_buffer import Write
 from storage.local.write_spill import ROLLED_BACK, SpilledWrites, in_memory
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ PACKET_WRITES = 500
 _WRITE_BYTES = 200
 """Python's memory overhead for a write, excluding its key and value."""
 
-_PLAIN = ("snapshot", "bytes", "assigned_id", "dependencies", "catalog_changes", "results_sent")
+_PLAIN = ("snapshot", "assigned_id", "dependencies", "catalog_changes", "results_sent")
 """The small attributes of a transaction, which are sent unchanged."""
 
 
@@ -46,6 +47,7 @@ class SessionChanges(NamedTuple):
 
     Attributes:
         plain: The transaction's small attributes by name, or None if there is no transaction.
+        buffer_bytes: The size of the write buffer.
         locks: New or changed row locks that COMMIT checks.
         deferred: New deferred checks for COMMIT.
         times: The statement and transaction timestamps, if they have been requested.
@@ -54,6 +56,7 @@ class SessionChanges(NamedTuple):
     """
 
     plain: dict[str, Any] | None
+    buffer_bytes: int
     locks: dict[bytes, int]
     deferred: list[Any]
     times: tuple[int, int]
@@ -68,8 +71,9 @@ class SessionChanges(NamedTuple):
                 transaction.dependencies.setdefault(oid, version)
             for name, value in self.plain.items():
                 setattr(transaction, name, value)
-            transaction.locks.update(self.locks)
-        session.block.deferred.extend(self.deferred)
+            transaction.buffer.bytes = self.buffer_bytes
+            transaction.buffer.locks.update(self.locks)
+        session.block.constraints.pending.extend(self.deferred)
         session.context.times = self.times
         if self.random is not None:
             session.context.random.setstate(self.random)
@@ -87,20 +91,20 @@ class ForkBaseline:
 
     def __init__(self, session: OffloadSessionState, transaction: Transaction | None) -> None:
         self._transaction = transaction
-        self._deferred_count = len(session.block.deferred)
+        self._deferred_count = len(session.block.constraints.pending)
         self._random = session.context.random.getstate()
         self._temporary = _temporary(session)
         if transaction is not None:
-            if isinstance(transaction.writes, SpilledWrites):
-                transaction.writes.become_worker()
-            self._writes = dict(in_memory(transaction.writes))
-            self._bytes = transaction.bytes
-            self._locks = dict(transaction.locks)
+            if isinstance(transaction.buffer.writes, SpilledWrites):
+                transaction.buffer.writes.become_worker()
+            self._writes = dict(in_memory(transaction.buffer.writes))
+            self._bytes = transaction.buffer.bytes
+            self._locks = dict(transaction.buffer.locks)
             # Include the last key: `Transaction.put` may be offloaded after recording a key but before locking it.
             self._locked_count = max(len(transaction.locked_keys) - 1, 0)
-            self._undo_count = len(transaction._undo or ())
-            transaction.reads.clear()  # The node keeps the earlier reads, and the worker may coarsen these lists.
-            transaction.ranges.clear()
+            self._undo_count = len(transaction.buffer.undo or ())
+            transaction.reads.keys.clear()  # The node keeps the earlier reads, and the worker may coarsen these lists.
+            transaction.reads.ranges.clear()
 
     def writes_too_much(self) -> bool:
         """Check whether the statement should restart in the node, which can spill its writes to disk.
@@ -110,18 +114,18 @@ class ForkBaseline:
         them.
         """
         transaction = self._transaction
-        if transaction is None or transaction.overflow is None or transaction.results_sent:
+        if transaction is None or transaction.buffer.overflow is None or transaction.results_sent:
             return False
-        count = len(in_memory(transaction.writes)) - len(self._writes)
-        size = transaction.bytes - self._bytes + count * _WRITE_BYTES
-        return count > PACKET_WRITES and size > transaction.overflow.memory_bytes_max
+        count = len(in_memory(transaction.buffer.writes)) - len(self._writes)
+        size = transaction.buffer.bytes - self._bytes + count * _WRITE_BYTES
+        return count > PACKET_WRITES and size > transaction.buffer.overflow.memory_bytes_max
 
     def reads(self) -> tuple[list[bytes], list[tuple[bytes, bytes]]] | None:
         """Return the keys and key ranges added to the read set since the fork, or None if there are none."""
         transaction = self._transaction
-        if transaction is None or not (transaction.reads or transaction.ranges):
+        if transaction is None or not (transaction.reads.keys or transaction.reads.ranges):
             return None
-        return transaction.reads, transaction.ranges
+        return transaction.reads.keys, transaction.reads.ranges
 
     def acquired_locks(self) -> Iterator[list[tuple[LockKey, int]]]:
         """Yield batches of (key, current strength) for the locks acquired since the fork, in order."""
@@ -135,13 +139,13 @@ class ForkBaseline:
         transaction = self._transaction
         if transaction is None:
             return
-        before, now = self._writes, in_memory(transaction.writes)
+        before, now = self._writes, in_memory(transaction.buffer.writes)
         removed = [key for key in before if key not in now]
         removed += [key for key, (_, kind) in now.items() if kind == ROLLED_BACK]
         changed = (
             (key, write) for key, write in now.items() if before.get(key) is not write and write[1] != ROLLED_BACK
         )
-        undo = islice(transaction._undo or (), self._undo_count, None)
+        undo = islice(transaction.buffer.undo or (), self._undo_count, None)
         while True:
             piece = dict(islice(changed, PACKET_WRITES)), removed, list(islice(undo, PACKET_WRITES))
             if not any(piece):
@@ -158,8 +162,9 @@ class ForkBaseline:
             None
             if transaction is None
             else {name: getattr(transaction, name) for name in _PLAIN + transaction.TRANSFERRED},
-            {} if transaction is None else _changed(self._locks, transaction.locks),
-            session.block.deferred[self._deferred_count :],
+            0 if transaction is None else transaction.buffer.bytes,
+            {} if transaction is None else _changed(self._locks, transaction.buffer.locks),
+            session.block.constraints.pending[self._deferred_count :],
             context.times,
             random if random != self._random else None,
             (now[0] - before[0], now[1] - before[1]),

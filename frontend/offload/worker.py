@@ -216,7 +216,7 @@ class WorkerSide:
         return value
 
     def end_retries(self) -> None:
-        """Make the node call `Transaction.end_retries`. If that raises a conflict, the node kills the worker."""
+        """Make the node call `lock_requests.end_retries`. If that raises a conflict, the node kills the worker."""
         transaction = self._session.block.transaction
         if transaction is not None and transaction.has_remote_locks:
             self._send_locks()

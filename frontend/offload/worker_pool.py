@@ -42,6 +42,7 @@ from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
 from frontend.sql.executor.state import Sleep
+from frontend.transaction.lock_requests import end_retries
 from frontend.transaction.locks import LockConflict, LockKey
 from journal import system
 from journal.errors import BorealError
@@ -217,7 +218,7 @@ class WorkerPool:
             )
         began = perf_counter()
         transaction = session.block.transaction
-        overflow = transaction.overflow if transaction is not None else None
+        overflow = transaction.buffer.overflow if transaction is not None else None
         used = mmap.mmap(-1, USED.size)
         metered_seconds = session.tasks.meter.reading()[0]
         process, connection, kept = self._fork(session.view, overflow)
@@ -441,8 +442,8 @@ class Worker:
                     yield from steps_as(session.context, role, steps, restricted=is_restricted) if role else steps
                 elif kind == ipc.READS:
                     assert transaction is not None
-                    transaction.reads += value[0]
-                    transaction.ranges += value[1]
+                    transaction.reads.keys += value[0]
+                    transaction.reads.ranges += value[1]
                 elif kind == ipc.LOCKS:
                     assert transaction is not None
                     assert transaction.lock_manager is not None
@@ -461,7 +462,7 @@ class Worker:
                     raise busy
                 elif kind == ipc.WRITES:
                     assert transaction is not None
-                    transaction.take_writes(*value)
+                    transaction.buffer.take_writes(*value)
                     yield TICK
                 else:
                     rest, result = value
@@ -585,7 +586,7 @@ class Worker:
         """Record that the client is about to receive rows, so the statement can no longer be retried."""
         transaction = self._session.block.transaction
         assert transaction is not None
-        transaction.end_retries()
+        end_retries(transaction)
 
     def _do_damage(self, message: str) -> NoReturn:
         """Stop the node because the worker found corruption in the storage files, which both processes share."""

@@ -380,9 +380,8 @@ class LockTable:
             elif (sharers := shares.get(key)) is not None and sharers.pop(transaction, 0) and not sharers:
                 del shares[key]
         if self.queues:
-            for key in keys:
-                if key in self.queues:
-                    self._advance(key)
+            for key in filter(self.queues.__contains__, keys):
+                self._advance(key)
 
     def drop(self, key: LockKey, transaction: LockOwner) -> None:
         """Release the exclusive lock on one key. The key harmlessly remains in the transaction's `locked_keys`."""
@@ -444,3 +443,20 @@ def keys_needing_locks(entries: Mapping[bytes, tuple[bytes, int]]) -> Iterable[b
     """Return the keys among these writes that need a lock."""
     strengths = STRENGTH_OF_KIND
     return [key for key, (_, kind) in entries.items() if strengths[kind] and key < TEMPORARY_KEYS]
+
+
+def lock_new_keys(lock_manager: LockTable, transaction: LockOwner, entries: dict[bytes, tuple[bytes, int]]) -> None:
+    """Lock a batch of new keys. Beyond `LOCKS_MAX` writes, only check that no other transaction has locked them."""
+    keys = keys_needing_locks(entries)
+    if lock_manager.is_remote:
+        if len(transaction.writes) >= LOCKS_MAX:
+            for key in keys:
+                lock_manager.probe(key, UPDATE)
+            return
+    elif all(table.keys().isdisjoint(keys) for table in (lock_manager.held, lock_manager.shares, lock_manager.queues)):
+        if len(transaction.writes) < LOCKS_MAX:
+            transaction.locked_keys.extend(keys)
+            lock_manager.held.update(dict.fromkeys(keys, transaction))
+        return
+    for key in keys:
+        lock_manager.require(key, transaction, UPDATE)

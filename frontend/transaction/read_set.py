@@ -1,4 +1,4 @@
-"""Size limits for the read set of a SERIALIZABLE transaction.
+"""A transaction's read set, and its size limits.
 
 At COMMIT the journal compares the read set with concurrent writes, and the leader processes no other proposal
 meanwhile. A large read set is therefore coarsened to one key range per index, much as PostgreSQL promotes many
@@ -18,6 +18,36 @@ BYTES_MAX = 256 << 10
 """The size above which a read set is coarsened. A proposal must fit in one Raft entry, which holds four times this."""
 
 BOUND_BYTES_MAX = 64
+
+
+class ReadSet:
+    """The keys and half-open key ranges that must not have been written concurrently.
+
+    A SERIALIZABLE transaction records all its reads. At other levels, DDL and LOCK TABLE add some.
+    """
+
+    __slots__ = ("keys", "ranges")
+
+    def __init__(self) -> None:
+        self.keys: list[bytes] = []
+        self.ranges: list[tuple[bytes, bytes]] = []
+
+    def add_key(self, key: bytes) -> None:
+        """Add a key to the read set of a serializable transaction."""
+        self.keys.append(key)
+        if len(self.keys) > KEYS_MAX:
+            self.coarsen()
+
+    def add_range(self, low: bytes, high: bytes) -> None:
+        """Add a key range to the read set of a serializable transaction."""
+        self.ranges.append((low, high))
+        if len(self.ranges) > RANGES_MAX:
+            self.coarsen()
+
+    def coarsen(self) -> None:
+        """Replace the contents with one range per index."""
+        self.ranges[:] = covering_ranges(self.keys, self.ranges)
+        self.keys.clear()
 
 
 def covering_ranges(reads: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:

@@ -28,7 +28,8 @@ from storage.local.write_spill import SpilledWrites, in_memory
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from frontend.transaction.transaction import Transaction, Write
+    from frontend.transaction.transaction import Transaction
+    from frontend.transaction.write_buffer import Write
     from storage.local.write_spill import SpilledWrites
 from storage.local.temporary_tables import TemporaryStore
 
@@ -72,19 +73,21 @@ def extract_temporary_changes(transaction: Transaction, bytes_max: int) -> Tempo
         bytes_max: The size limit of temporary tables. At most this much of a spilled transaction is read into memory.
     """
     writes: dict[bytes, Write]
-    if isinstance(transaction.writes, SpilledWrites):
-        writes, size = transaction.writes.remove_from(TEMPORARY_KEYS, bytes_max)
-    elif transaction.writes and min(transaction.writes) >= TEMPORARY_KEYS:
-        size, writes, transaction.writes = transaction.bytes, in_memory(transaction.writes), {}
+    if isinstance(transaction.buffer.writes, SpilledWrites):
+        writes, size = transaction.buffer.writes.remove_from(TEMPORARY_KEYS, bytes_max)
+    elif transaction.buffer.writes and min(transaction.buffer.writes) >= TEMPORARY_KEYS:
+        size, writes, transaction.buffer.writes = transaction.buffer.bytes, in_memory(transaction.buffer.writes), {}
     else:
-        shared = transaction.writes
+        shared = transaction.buffer.writes
         writes = {key: write for key, write in shared.items() if key >= TEMPORARY_KEYS}
         size = sum([len(key) + len(value) for key, (value, _) in writes.items()])
         for key in writes:
             del shared[key]
-    transaction.locks = {key: strength for key, strength in transaction.locks.items() if key < TEMPORARY_KEYS}
-    transaction.reads = [key for key in transaction.reads if key < TEMPORARY_KEYS]
-    transaction.ranges = [bounds for bounds in transaction.ranges if bounds[0] < TEMPORARY_KEYS]
+    transaction.buffer.locks = {
+        key: strength for key, strength in transaction.buffer.locks.items() if key < TEMPORARY_KEYS
+    }
+    transaction.reads.keys = [key for key in transaction.reads.keys if key < TEMPORARY_KEYS]
+    transaction.reads.ranges = [bounds for bounds in transaction.reads.ranges if bounds[0] < TEMPORARY_KEYS]
     changes = transaction.catalog_changes
     transaction.catalog_changes = {oid for oid in changes if not is_temporary(oid)}
     return TemporaryChanges(writes, size, len(transaction.catalog_changes) < len(changes))

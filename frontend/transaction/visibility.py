@@ -21,12 +21,14 @@ Hot path: each UPDATE and DELETE opens a view. Guarded by tests/frontend/bench_s
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any, Protocol
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.meter import Meter, MeteredColumns, MeteredScan
+from frontend.transaction.read_set import ReadSet
+from frontend.transaction.write_buffer import WriteBuffer
 from storage.cache.column_pages import RowScan
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.write_spill import SpilledWrites, Write, in_memory
@@ -42,12 +44,10 @@ class Source(Protocol):
     serializable: bool
     snapshot: int
     store: Store
-    writes: MutableMapping[bytes, Write]
+    buffer: WriteBuffer
+    reads: ReadSet
 
-    def note_read(self, key: bytes) -> None: ...
-    def note_range(self, low: bytes, high: bytes) -> None: ...
     def may_have_written(self, low: bytes, high: bytes) -> bool: ...
-    def written_keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]: ...
 
 
 class Reader:
@@ -164,7 +164,7 @@ class StatementView(Reader):
         self.meter = transaction.meter
         self.snapshot = transaction.snapshot
         self.serializable = transaction.serializable
-        writes = transaction.writes
+        writes = transaction.buffer.writes
         self._buffer: Mapping[bytes, Write] | None = writes or None  # The live buffer, which keeps changing
         self._replaced: dict[bytes, Write | None] = {}  # Visible values of keys written since the view opened
         self._rewrites: dict[bytes, int] | None = None  # See `count_rewrite`.
@@ -195,11 +195,11 @@ class StatementView(Reader):
         """Check whether the transaction has written `key` since the view was opened."""
         if key in self._replaced:
             return True
-        return key in self.transaction.writes and self.written(key) is None
+        return key in self.transaction.buffer.writes and self.written(key) is None
 
     def is_outdated(self, key: bytes) -> bool:
         """Check whether `key` has a newer write than the view sees. Unlike `is_changed`, ignore undone writes."""
-        writes = self.transaction.writes
+        writes = self.transaction.buffer.writes
         now = writes.get(key)
         seen = self.written(key)
         return now is not seen and (now != seen or key in in_memory(writes) or key in (self._rewrites or ()))
@@ -217,7 +217,7 @@ class StatementView(Reader):
             value = written[0] or None
         else:  # Hot path: `peek` and `Meter.count_lookup`, inlined
             if self.serializable:
-                self.transaction.note_read(key)
+                self.transaction.reads.add_key(key)
             value = self.store.get(key, self.snapshot)
         size = 0 if value is None else len(key) + len(value)
         self.meter.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
@@ -227,7 +227,7 @@ class StatementView(Reader):
         if self._buffer is not None and (written := self.written(key)) is not None:
             return written[0] or None
         if self.serializable:
-            self.transaction.note_read(key)
+            self.transaction.reads.add_key(key)
         return self.store.get(key, self.snapshot)
 
     def may_have_written(self, low: bytes, high: bytes) -> bool:
@@ -235,14 +235,14 @@ class StatementView(Reader):
 
     def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Scan:
         if self.serializable:
-            self.transaction.note_range(low, high)
+            self.transaction.reads.add_range(low, high)
         scan: Scan = self.store.scan(low, high, self.snapshot, reverse=reverse)
         buffer = self._buffer
         if buffer is None:
             return scan
         if type(buffer) is SpilledWrites:
             scan = buffer.over(scan, low, high, self._spilled_count, self.written, reverse=reverse)
-        if next(self.transaction.written_keys(low, high), None) is None:
+        if next(self.transaction.buffer.written_keys(low, high), None) is None:
             return scan
         return MergedScan(scan, _BufferScan(self, low, high, reverse=reverse), reverse=reverse)
 
@@ -263,7 +263,9 @@ class _BufferScan:
         """Return the next batch of up to `limit` (key, value) pairs, like `storage.mvcc.scans.Scan.fetch`."""
         view = self._view
         # The sorted keys change between two calls, so an iterator over them cannot be kept.
-        keys = list(islice(view.transaction.written_keys(self._low, self._high, reverse=self._reverse), limit + 1))
+        keys = list(
+            islice(view.transaction.buffer.written_keys(self._low, self._high, reverse=self._reverse), limit + 1)
+        )
         if len(keys) <= limit:
             self.done = True
         elif self._reverse:

@@ -15,20 +15,16 @@ RocksDB (`storage.local.write_spill`), as readable rows require, would take seve
 
 from __future__ import annotations
 
-from collections.abc import Iterator, MutableMapping
-from typing import IO, TYPE_CHECKING, Protocol
+from collections.abc import Iterator
+from typing import IO, TYPE_CHECKING
 
-from frontend.transaction.limits import disk_errors, transaction_too_large
-from frontend.transaction.meter import metered_bytes
 from journal.event import Write, decode_writes
 from journal.proposals.large_transaction import LargeTransaction, PackedWrites, pack
 from storage.external_sort import SpillableList
 
 if TYPE_CHECKING:
-    from frontend.transaction.meter import Meter
-    from storage.local.write_spill import Overflow
+    pass
 
-Data = bytes  # Alias for use in `WriteOnlyOwner`, whose `bytes` attribute shadows the type
 CHUNK_BYTES = 512 << 10
 CHUNK_WRITES = 4096
 """The number of writes per chunk. A chunk is encoded, sent, written, and applied in steps of a few milliseconds each.
@@ -119,93 +115,3 @@ class WriteOnlyBuffer:
 
 
 # ── for a transaction ───────────────────────────────────────────────────────────────────────────────────────────────
-
-
-class WriteOnlyOwner(Protocol):
-    """The parts of a transaction that are needed to manage its write-only buffer and enforce its size limit."""
-
-    write_only: WriteOnlyBuffer | None
-    meter: Meter
-    overflow: Overflow | None
-    writes: MutableMapping[bytes, tuple[bytes, int]]
-    bytes: int
-    bytes_max: int
-
-    def put_new(self, entries: dict[Data, tuple[Data, int]], *, is_private: bool = False) -> None: ...
-
-
-def put_write_only(transaction: WriteOnlyOwner, writes: list[Write]) -> bool:
-    """Add writes to the transaction's write-only buffer. Return False if it has none or the buffer has no room.
-
-    The keys must be new, need no locks, and not be read before COMMIT.
-
-    Raises:
-        SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
-    """
-    unread = transaction.write_only
-    if unread is None:
-        return False
-    sizes = [len(key) + len(value) for key, value, _ in writes]
-    size = sum(sizes)
-    with disk_errors():
-        if not _make_room(transaction, unread, size, metered_bytes(sizes)):
-            return False
-        unread.add(writes, size)
-    return True
-
-
-def put_packed(transaction: WriteOnlyOwner, chunk: PackedWrites, size: int, metered: int) -> bool:
-    """Do the same as `put_write_only` for encoded writes of `size` bytes, which are metered as `metered` bytes."""
-    unread = transaction.write_only
-    with disk_errors():
-        if unread is None or not _make_room(transaction, unread, size, metered):
-            return False
-        unread.add_chunk(chunk)
-    return True
-
-
-def _make_room(transaction: WriteOnlyOwner, unread: WriteOnlyBuffer, size: int, metered: int) -> bool:
-    """Count writes that are about to be added, or return False if there is no room for them."""
-    overflow = transaction.overflow
-    if transaction.bytes + size > transaction.bytes_max and not unread.is_in_file:
-        if overflow is None or not overflow.is_open:
-            return False
-        overflow.require_room(transaction.bytes)
-        unread.move_to(overflow.new_file())
-    transaction.meter.written += metered
-    transaction.bytes += size
-    if overflow is not None and transaction.bytes > overflow.bytes_max:
-        raise transaction_too_large(transaction.bytes, overflow.bytes_max)
-    if overflow is not None and unread.is_in_file:
-        overflow.require_room(size)
-    return True
-
-
-def make_readable(transaction: WriteOnlyOwner) -> Iterator[None]:
-    """Move the write-only buffer's contents to the ordinary write buffer, because they will be read after all.
-
-    Yields after each chunk so that other sessions can run.
-
-    Raises:
-        SqlError: 54000 if the transaction size limit is exceeded; 53100 if disk access fails.
-    """
-    unread, transaction.write_only = transaction.write_only, None
-    if unread is not None:
-        assert unread.begun is None, "the entries of a derived index cannot be read before COMMIT"
-        with disk_errors():
-            for writes in unread.written():
-                transaction.bytes -= sum([len(key) + len(value) for key, value, _ in writes])
-                counted = transaction.meter.written
-                transaction.put_new({key: (value, kind) for key, value, kind in writes}, is_private=True)
-                transaction.meter.written = counted  # They were counted when they were first written.
-                yield
-
-
-def merge_if_small(transaction: WriteOnlyOwner) -> None:
-    """Merge a write-only buffer of less than one chunk into the ordinary writes before COMMIT.
-
-    This avoids sending those writes to the journal as a separate chunk ahead of the proposal.
-    """
-    if transaction.write_only is not None and not (transaction.write_only.chunks or transaction.write_only.begun):
-        transaction.writes.update([(key, (value, kind)) for key, value, kind in transaction.write_only.rows])
-        transaction.write_only = None

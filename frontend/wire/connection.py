@@ -402,12 +402,11 @@ class PostgresConnection(asyncio.Protocol):
 
         Return False if the caller must buffer it instead, for `_dispatch` or until a read barrier has completed.
         """
-        size = len(data)
         if not data.endswith(_EXECUTE_SYNC):
             return False
         end = 1 + _LENGTH(data, 1)[0]
-        described = end == size - 22 and data.endswith(_DESCRIBE_EXECUTE_SYNC)
-        if not described and end != size - 15:
+        described = data[end:] == _DESCRIBE_EXECUTE_SYNC
+        if not described and end != len(data) - 15:
             return False
         session = self.session
         assert session is not None

@@ -90,14 +90,14 @@ class Overflow:
         self._directory.mkdir(parents=True, exist_ok=True)
         return TemporaryFile(dir=self._directory, buffering=0)
 
-    def start_spilling(self, transaction: Spilling) -> None:
-        """Switch the transaction to a write buffer that spills new keys to disk. Raises OSError."""
+    def start_spilling(self, buffer: Spilling) -> None:
+        """Make a transaction's write buffer spill new keys to disk. Raises OSError."""
         number = next(self._numbers)
         path = self._directory / str(number)
         path.mkdir(parents=True)
-        spilled = transaction.writes = self._spilled[number] = SpilledWrites(path, in_memory(transaction.writes))
+        spilled = buffer.writes = self._spilled[number] = SpilledWrites(path, in_memory(buffer.writes))
         spilled.require_room = self.require_room
-        transaction.bytes_max = 0  # makes every further write take the over-limit path
+        buffer.bytes_max = 0  # makes every further write take the over-limit path
 
     def prepare_fork(self) -> list[object]:
         """Return the spilled write buffers, and the pins of their state, for a forked worker to keep alive.
@@ -110,7 +110,7 @@ class Overflow:
 
 
 class Spilling(Protocol):
-    """The attributes of a transaction that spilling modifies."""
+    """The attributes of a write buffer that spilling modifies."""
 
     writes: MutableMapping[bytes, Write]
     bytes_max: int

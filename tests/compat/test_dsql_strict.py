@@ -21,7 +21,7 @@ import pytest
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.sql.dsql import rules
 from frontend.sql.dsql.transaction import StrictTransaction
-from frontend.transaction.transaction import INSERT
+from frontend.transaction.write_buffer import INSERT
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding.keys import prefix

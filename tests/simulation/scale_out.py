@@ -77,11 +77,11 @@ CLOCK_READERS = (
     "deploy.node.gateway_sql",
     "deploy.node.readiness",
     "deploy.node.sql_part",
+    "frontend.session.state.commit",
     "frontend.session.state.lock_release",
     "frontend.session.state.lock_wait",
     "frontend.session.state.retry",
     "frontend.session.state.runner",
-    "frontend.session.state.transaction_block",
     "frontend.stream.tail",
     "storage.base_snapshot",
 )

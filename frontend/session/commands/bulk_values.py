@@ -13,6 +13,7 @@ from frontend.gateway.bulk_values import find_values, literal_rows
 from frontend.gateway.node_state import PARSED_TEXT_MAX
 from frontend.offload.tasks import Signal
 from frontend.session.commands.results import stream
+from frontend.session.state.block_state import FAILED
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
@@ -25,16 +26,16 @@ TEXT_HERE_MAX = 16 << 20
 def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
     """Run a Query message if it is a single statement with a long VALUES list. Return whether it was run."""
     block = client.block
-    if not PARSED_TEXT_MAX < len(sql) <= TEXT_HERE_MAX or block.status == "E":
+    if not PARSED_TEXT_MAX < len(sql) <= TEXT_HERE_MAX or block.state is FAILED:
         return False
     values = find_values(sql)
     if values is None:
         return False
-    client.context.begin_statement(block.in_block or block.transaction is not None)
+    client.context.begin_statement(block.state.in_block or block.transaction is not None)
     client.limits.begin_statement()
     began = block.transaction is None
     work = partial(client.runner.execute, partial(_stream_rows, client, values), "anywhere")
-    reply = yield from work() if block.in_block else client.runner.until_committed(work)
+    reply = yield from work() if block.state.in_block else client.runner.until_committed(work)
     if reply is None:
         if began:
             block.forget_unused_transaction()

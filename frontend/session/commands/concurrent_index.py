@@ -54,7 +54,7 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
     if block.transaction is not None and block.transaction.must_propose:
         raise SqlError("25001", f"{what} cannot be executed within a pipeline")
     # Use READ COMMITTED regardless of the session's level, so that the DDL waits instead of failing on a conflict.
-    block.serializable, block.read_committed, block.is_used = False, True, True
+    block.modes.serializable, block.modes.read_committed, block.is_used = False, True, True
     environment = SessionEnvironment(client, arguments)
     tag = yield from client.runner.until_committed(lambda: _define(client, node, environment))
     for job in environment.submitted:
@@ -68,7 +68,7 @@ def must_defer(client: Client, node: ast.CreateIndex) -> bool:
     If so, the caller uses `run_deferred`, which commits without waiting for them.
     """
     block = client.block
-    if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
+    if block.has_several or block.modes.read_only or (block.transaction is not None and block.transaction.must_propose):
         return False
     table = client.gateway.resolve_relation(client.context, node.relation)
     return has_writers(block.current(), table.oid)

@@ -58,6 +58,7 @@ from frontend.sql.plan.logical import (
     Update,
     Values,
 )
+from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
@@ -251,8 +252,8 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
         raise unsupported("COPY FROM … WHERE")
     transaction = client.block.current()
     options, recoder, decoder, inserter = yield from client.runner.execute(lambda: _prepared(client, node))
-    if client.block.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
-        transaction.write_only = WriteOnlyBuffer() if ENABLED.write_only_buffers else None
+    if client.block.statement.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
+        transaction.buffer.write_only = WriteOnlyBuffer() if ENABLED.write_only_buffers else None
     code = 1 if options.format == "binary" else 0
     recoded = None if recoder is None or code else IncrementalRecoder(recoder.encoding)
     copy_input = client.copy_input = CopyInput()
@@ -478,10 +479,10 @@ class _Inserter:
 
         if self._events is not None:
             return (yield from self._with_events(self._events, attempt))
-        self._client.block.begin_statement()
+        self._client.block.statement.begin()
         try:
             result = insert()
-            self._client.block.current().confirm_locks()
+            confirm_locks(self._client.block.current())
         except (LockConflict, SqlError) as error:
             return (yield from self._client.runner.execute(attempt, after=error))
         return result
@@ -587,10 +588,10 @@ class _Inserter:
             for _ in references.finish(client.runner.execution(())):
                 yield TICK
 
-        client.block.begin_statement()
+        client.block.statement.begin()
         try:
             yield from attempt()
-            client.block.current().confirm_locks()
+            confirm_locks(client.block.current())
         except (LockConflict, SqlError) as error:
             yield from client.runner.execute(attempt, after=error)
 

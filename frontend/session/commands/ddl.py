@@ -110,7 +110,7 @@ class SessionEnvironment:
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
-        return any(check.table.oid == table for check in pending_checks(self._client.block.deferred))
+        return any(check.table.oid == table for check in pending_checks(self._client.block.constraints.pending))
 
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction."""
@@ -351,10 +351,10 @@ def execute_ddl(
     _require_alone(client, statement)
     block = client.block
     # The enclosing statement would go on with the catalog records that it has read before.
-    if block.refuses_ddl or is_checking_domain():
+    if block.statement.refuses_ddl or is_checking_domain():
         raise unsupported("DDL in a function that a domain or another DDL statement calls")
     has_query = isinstance(statement, ast.CreateTable) and statement.query is not None
-    block.refuses_ddl = not (has_query or isinstance(statement, _RUN_QUERIES))
+    block.statement.refuses_ddl = not (has_query or isinstance(statement, _RUN_QUERIES))
     steps = (_run_strictly if client.gateway.profile.is_strict else run_statement)(environment, statement)
     try:
         while True:
@@ -364,7 +364,7 @@ def execute_ddl(
         tag: str = end.value
         return tag
     finally:
-        block.refuses_ddl = False
+        block.statement.refuses_ddl = False
         steps.close()
 
 

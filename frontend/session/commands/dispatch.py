@@ -24,7 +24,6 @@ from frontend.session.commands.explain import explain_columns, explain_statement
 from frontend.session.state import as_of, identity
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
-from frontend.session.state.transaction_block import NESTING_MAX
 from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.binder.procedures import procedure_columns
@@ -43,6 +42,9 @@ from storage.optimizations import ENABLED
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from storage.catalog.objects import Relation
+
+NESTING_MAX = 100
+"""The maximum depth of prepared statements that execute one another."""
 
 Steps = Generator[Signal, None, "CommandResult"]
 
@@ -125,7 +127,7 @@ def _is_tried(client: Client, node: ast.Statement) -> bool:
 
     It must be in a transaction block, which excludes all that acts before COMMIT, such as DROP DATABASE … FORCE.
     """
-    return client.block.is_rollback_only and client.block.in_block and isinstance(node, DDL_STATEMENTS)
+    return client.block.modes.is_rollback_only and client.block.state.in_block and isinstance(node, DDL_STATEMENTS)
 
 
 def command_name(node: ast.Statement) -> str:
@@ -236,7 +238,7 @@ def _set_transaction(client: Client, node: ast.SetTransaction, arguments: Argume
 
 def _set_constraints(client: Client, node: ast.SetConstraints, arguments: Arguments) -> Steps:
     attempt = partial(transactions.set_constraints, client, node)
-    yield from client.runner.execute(attempt) if client.block.deferred else attempt()  # pending checks may wait
+    yield from client.runner.execute(attempt) if client.block.constraints.pending else attempt()  # checks may wait
     return CommandResult("SET CONSTRAINTS")
 
 
@@ -450,8 +452,8 @@ def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps
     transaction = client.block.current()
     if transaction.read_only and not isinstance(node, ast.Vacuum):
         raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
-    if client.block.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
-        transaction.write_only = WriteOnlyBuffer()
+    if client.block.statement.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
+        transaction.buffer.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)
     tag = yield from execute_ddl(client, node, environment)
     if isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous:

@@ -88,12 +88,12 @@ def _explain(
         compiled = compile_plan(compiled.statement, instrument=True, is_remote=client.view.store.is_remote)
         state = client.runner.start(planned, arguments.values)
         transaction = state.transaction
-        written = len(transaction.writes), transaction.bytes
+        written = len(transaction.writes), transaction.buffer.bytes
         started = perf_counter()
         finished = [compiled]
         yield from drain(_steps(planned, state, finished), lambda rows: None)
         compiled = finished[0]
-        written = len(transaction.writes) - written[0], transaction.bytes - written[1]
+        written = len(transaction.writes) - written[0], transaction.buffer.bytes - written[1]
     execution, used = perf_counter() - started, client.meter.since(reading)
     described = PlanDescriber(
         compiled,

@@ -22,6 +22,7 @@ from frontend.offload.tasks import TICK, Signal
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.plan.required_privileges import has_option
 from frontend.sql.system_catalog.relations import CLASS_OID
+from frontend.transaction.lock_requests import record_table_lock
 from frontend.transaction.locks import UPDATE
 from frontend.transaction.transaction import TableLock, Transaction
 from storage.catalog.objects import Table, View, is_temporary
@@ -120,7 +121,7 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
         for table in _as_they_are_now(client, tables):
             low = keys.prefix(table.storage, 0)
             transaction.depend(((table.oid, table.version),))
-            transaction.lock_table(table.oid, TableLock(_MODE_NAMES[mode], (low, keys.successor(low))))
+            record_table_lock(transaction, table.oid, TableLock(_MODE_NAMES[mode], (low, keys.successor(low))))
 
 
 def has_writers(transaction: Transaction, oid: int) -> bool:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.offload.tasks import TICK, WRITABLE, Signal
 from frontend.session.state.replies import CHUNK_BYTES, command_complete
+from frontend.transaction import lock_requests
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import PlannedStatement
@@ -59,7 +60,7 @@ def end_retries(client: Client, transaction: Transaction) -> None:
     Raises:
         LockConflict: The attempt has run past another transaction's lock, and must be retried instead.
     """
-    transaction.end_retries()
+    lock_requests.end_retries(transaction)
     if client.replies.worker_side is not None:  # checked last, because the statement can be forked at any point here
         client.replies.worker_side.end_retries()
 

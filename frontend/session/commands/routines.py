@@ -37,7 +37,8 @@ from frontend.session.commands.audit import note_error
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
 from frontend.session.state.retry import conflict_behind, is_region_conflict
-from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT, MODES
+from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
+from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.collations import field_collations
 from frontend.sql.ddl.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
@@ -47,6 +48,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
+from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
 from storage import optimizations
@@ -366,7 +368,7 @@ class SessionRoutines:
 
     def _compound(self, run: Callable[[], Value]) -> Generator[Signal, None, Value]:
         block = self._block
-        if block.is_nested or block.compounds:
+        if block.statement.is_nested or block.statement.compounds:
             return run()
         may_commit = not block.has_several
 
@@ -395,20 +397,20 @@ class SessionRoutines:
             raise SqlError("2D000", f"cannot {'commit' if commits else 'roll back'} while a subtransaction is active")
         modes = [(name, self._client.settings.show(name)[1]) for name in MODES] if chains else []
         self.context.catch_up()  # for the snapshot of the next transaction
-        block.end_compound()
+        block.statement.end_compound()
         self._is_top = False
         try:
             if commits:
                 self.tasks.run_here(self._runner.commit())
             else:
                 self._roll_back(block.rollback)
-            block.set_modes(modes)
+            block.modes.set_all(modes)
         finally:
             self._is_top, self.context.known_scope = True, 0
-            block.restorers.clear()
+            block.statement.restorers.clear()
             block.current()
-            block.begin_compound()
-            block.compounds[-1].restorers["ended"] = partial(_cannot_retry, "ended a transaction")
+            block.statement.begin_compound()
+            block.statement.compounds[-1].restorers["ended"] = partial(_cannot_retry, "ended a transaction")
         self.context.transaction_us = postgres_now()
 
     def _roll_back(self, rollback: Callable[[], Value]) -> Value:
@@ -476,12 +478,12 @@ class SessionRoutines:
         transaction = state.transaction
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
-        if writes and transaction.write_only is not None:
+        if writes and transaction.buffer.write_only is not None:
             raise unsupported("a write by a function that an index or a constraint calls")
         self._effects_count += writes
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
-            transaction.confirm_locks()
+            confirm_locks(transaction)
         self.context.known_scope = 0
         return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
 
@@ -531,15 +533,15 @@ class SessionRoutines:
             self._begin_statement()
         prepared = client.statements.by_name
         if isinstance(node, ast.Prepare | ast.Deallocate):
-            block.restorers.setdefault("prepared", partial(_put_back, prepared, prepared.copy()))
+            block.statement.restorers.setdefault("prepared", partial(_put_back, prepared, prepared.copy()))
         arguments = NO_ARGUMENTS if variables is None else Arguments(values, (), variables)
         self._effects_count += 1
-        outer = self._is_top, block.is_nested, block.is_alone
-        self._is_top, block.is_nested, block.is_alone = False, not self._is_top, False
+        outer = self._is_top, block.statement.is_nested, block.statement.is_alone
+        self._is_top, block.statement.is_nested, block.statement.is_alone = False, not self._is_top, False
         try:
             result = self.tasks.run_here(self._command(client, node, text, arguments))
         finally:
-            self._is_top, block.is_nested, block.is_alone = outer
+            self._is_top, block.statement.is_nested, block.statement.is_alone = outer
             self.context.known_scope = 0
         if isinstance(node, _CURSOR_COMMANDS):
             self._note_cursor(node, text)
@@ -553,7 +555,7 @@ class SessionRoutines:
         restore: Callable[[], None] = partial(_cannot_retry, "used a cursor")
         if isinstance(node, ast.DeclareCursor):
             portals.by_name[node.name].sql, restore = text, partial(portals.close, node.name)
-        self._block.restorers.setdefault(("cursor", name), restore)
+        self._block.statement.restorers.setdefault(("cursor", name), restore)
 
     def unused_cursor_name(self) -> str:
         while True:
@@ -595,8 +597,8 @@ class SessionRoutines:
         block = self._block
         if block.transaction is None and not self.tasks.is_running_here:
             return 0  # Nothing can be written.
-        block.remember_settings()  # first, because the savepoint may predate the first SET
-        block.savepoint(INTERNAL_SAVEPOINT)
+        block.statement.remember_settings()  # first, because the savepoint may predate the first SET
+        block.savepoints.create(INTERNAL_SAVEPOINT)
         return len(block.savepoints)
 
     def catch(self, error: BaseException, level: int, handlers: Sequence[frozenset[str]]) -> tuple[int, SqlError]:
@@ -618,9 +620,11 @@ class SessionRoutines:
                 raise error
             if not self._is_top and (conflict := conflict_behind(error, block.current())) is not None:
                 raise conflict
-            for _ in block.prepare_rollback_to(INTERNAL_SAVEPOINT):
+            for _ in block.savepoints.prepare_rollback_to(INTERNAL_SAVEPOINT):
                 self.tick()
-            self._client.portals.rolled_back_to(self._roll_back(partial(block.rollback_to, INTERNAL_SAVEPOINT)))
+            self._client.portals.rolled_back_to(
+                self._roll_back(partial(block.savepoints.rollback_to, INTERNAL_SAVEPOINT))
+            )
         if is_ours:
             note_error(self._client, error)  # A handler must not hide a denial from the audit log.
         self.context.known_scope = 0
@@ -637,7 +641,7 @@ class SessionRoutines:
 
     def end_block(self, level: int) -> None:
         if 0 < level <= len(self._block.savepoints):  # A terminated session has no savepoints left.
-            self._client.portals.savepoint_released(self._block.release(INTERNAL_SAVEPOINT))
+            self._client.portals.savepoint_released(self._block.savepoints.release(INTERNAL_SAVEPOINT))
 
 
 ROUTINE_STEPS.add(

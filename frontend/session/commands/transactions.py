@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError, unsupported
 from frontend.offload.tasks import TICK, Interrupted, Signal
 from frontend.session.state import as_of
+from frontend.session.state.block_state import FAILED, IMPLICIT
 from frontend.sql.compiler.triggers import NO_ACTION
 from frontend.sql.parser import ast
 from frontend.wire.codec import messages
@@ -28,9 +29,9 @@ _ROLLBACK_TAG = messages.command_complete("ROLLBACK")
 
 def require_outside_block(client: Client, what: str) -> None:
     """Raise 25001 if the command `what`, which cannot be rolled back, is in a transaction block or a routine."""
-    if client.block.in_block or client.block.implicit_several:
+    if client.block.state.in_block or client.block.state is IMPLICIT:
         raise SqlError("25001", f"{what} cannot run inside a transaction block")
-    if client.block.compounds or client.block.is_nested:
+    if client.block.statement.compounds or client.block.statement.is_nested:
         raise SqlError("25001", f"{what} cannot be executed from a function")
 
 
@@ -49,26 +50,26 @@ def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") ->
     """
     kind, block = node.kind, client.block
     if kind in ("begin", "start"):
-        if block.status != "I" or block.transaction is not None:
+        if block.state.in_block or block.transaction is not None:
             return None
         modes = node.modes
         if modes is not None and (modes.as_of is not None or (modes.isolation and client.gateway.profile.is_strict)):
             return None
-        block.begin(mode_settings(modes))
+        block.begin([] if modes is None else mode_settings(modes))
         client.limits.idle()
         return prefix + (_BEGIN_TAG if kind == "begin" else _START_TAG)
-    if node.chain or block.status == "I":
+    if node.chain or not block.state.in_block:
         return None
     if kind == "rollback":
         block.rollback()
         return prefix + _ROLLBACK_TAG
-    if kind != "commit" or block.status == "E" or block.deferred:
+    if kind != "commit" or block.state is FAILED or block.constraints.pending:
         return None
     replies = client.replies
     replies.prefix = prefix
     replies.reply = prefix + _COMMIT_TAG
-    block.is_committing = True
-    if block.commit(client.connection.suspend, replies.decided):
+    block.move("commit")
+    if block.commit.start(client.connection.suspend, replies.decided):
         replies.prefix = b""
         return replies.reply
     return b""
@@ -115,20 +116,20 @@ def run(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     _require_block(client, node)
     name = node.name or ""
     if kind == "savepoint":
-        client.block.savepoint(name)
+        client.block.savepoints.create(name)
         return "SAVEPOINT"
     if kind == "release":
-        client.portals.savepoint_released(client.block.release(name))
+        client.portals.savepoint_released(client.block.savepoints.release(name))
         return "RELEASE"
-    for _ in client.block.prepare_rollback_to(name):
+    for _ in client.block.savepoints.prepare_rollback_to(name):
         yield TICK
-    client.portals.rolled_back_to(client.block.rollback_to(name))
+    client.portals.rolled_back_to(client.block.savepoints.rollback_to(name))
     return "ROLLBACK"
 
 
 def _begin(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     tag = "BEGIN" if node.kind == "begin" else "START TRANSACTION"
-    if client.block.in_block:
+    if client.block.state.in_block:
         client.context.send(SqlError("25001", "there is already a transaction in progress", severity="WARNING"))
     else:
         # Earlier statements of the same Query message become part of the block.
@@ -143,35 +144,32 @@ def _begin(client: Client, node: ast.Transaction) -> Generator[Signal, None, str
 
 def _commit(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     modes = _chained_modes(client) if node.chain else None
-    if node.chain and not client.block.in_block:
+    if node.chain and not client.block.state.in_block:
         raise SqlError("25P01", "COMMIT AND CHAIN can only be used in transaction blocks")
-    if client.block.status == "E":
+    if client.block.state is FAILED:
         client.block.rollback()
         tag = "ROLLBACK"
     else:
-        if not client.block.in_block:
+        if not client.block.state.in_block:
             client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
-        client.block.is_committing = True
+        client.block.move("commit")
         yield from client.runner.commit()
-        client.block.is_committing = False  # a COMMIT outside a block does not reset this flag itself
         tag = "COMMIT"
-    client.block.has_ended = True
+    client.block.move("explicit end")
     if modes is not None:
-        client.block.has_ended = False
         client.block.begin(mode_settings(modes))
     return tag
 
 
 def _rollback(client: Client, node: ast.Transaction) -> str:
     modes = _chained_modes(client) if node.chain else None
-    if not client.block.in_block:
+    if not client.block.state.in_block:
         if node.chain:
             raise SqlError("25P01", "ROLLBACK AND CHAIN can only be used in transaction blocks")
         client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
     client.block.rollback()
-    client.block.has_ended = True
+    client.block.move("explicit end")
     if modes is not None:
-        client.block.has_ended = False
         client.block.begin(mode_settings(modes))
     return "ROLLBACK"
 
@@ -186,7 +184,7 @@ def _chained_modes(client: Client) -> ast.TransactionModes:
 
 
 def _require_block(client: Client, node: ast.Transaction) -> None:
-    if client.block.in_block:
+    if client.block.state.in_block:
         return
     what = {"savepoint": "SAVEPOINT", "release": "RELEASE SAVEPOINT", "rollback to": "ROLLBACK TO SAVEPOINT"}[node.kind]
     raise SqlError("25P01", f"{what} can only be used in transaction blocks")
@@ -207,7 +205,7 @@ def set_constraints(client: Client, node: ast.SetConstraints) -> Generator[Signa
             modes |= dict.fromkeys(_constraint_oids(client, name, node.deferred), node.deferred)
             yield TICK
     if client.block.has_several:
-        for _ in client.block.defer_constraints(modes):
+        for _ in client.block.constraints.set_modes(modes):
             yield TICK
 
 

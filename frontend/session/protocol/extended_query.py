@@ -12,6 +12,7 @@ from frontend.offload.tasks import Interrupted, Signal
 from frontend.session.commands import copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query
+from frontend.session.state.block_state import FAILED
 from frontend.session.state.client import Client
 from frontend.session.state.portals import BATCH_ROWS, Portal
 from frontend.session.state.prepared import LONG, PreparedStatement, in_failed_transaction
@@ -41,7 +42,7 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
     planned = portal.planned
     if portal.failed or (portal.finished and not (planned.returns_rows if planned is not None else portal.tag)):
         raise SqlError("55000", f'portal "{portal.name}" cannot be run')
-    if node is not None and client.block.status == "E" and not is_transaction_exit(node):
+    if node is not None and client.block.state is FAILED and not is_transaction_exit(node):
         raise in_failed_transaction()
     simple_query.begin_statement(client)
     if planned is None:
@@ -131,12 +132,12 @@ def _run_command(
         _send_or_hold(client, tag)
         return False
     arguments = Arguments(portal.parameters, prepared.parameters)
-    is_alone = client.block.transaction is None and not client.block.in_block
-    client.block.is_alone = is_alone and sync_follows
+    is_alone = client.block.transaction is None and not client.block.state.in_block
+    client.block.statement.is_alone = is_alone and sync_follows
     try:
         result = yield from dispatch.run(client, node, prepared.sql, arguments)
     finally:
-        client.block.is_alone = False
+        client.block.statement.is_alone = False
     if result.columns is not None:
         portal.rows = result.rows if isinstance(result.rows, SpilledRows) else list(result.rows)
         portal.exhausted = True
@@ -159,7 +160,7 @@ def _complete(client: Client, run: Callable[[], Work]) -> Generator[Signal, None
 
     If it is the first statement since Sync, it remains retryable as long as the client has received none of its reply.
     """
-    is_alone = client.block.transaction is None and not client.block.in_block
+    is_alone = client.block.transaction is None and not client.block.state.in_block
     _send_or_hold(client, (yield from run()))
     transaction = client.block.transaction
     if is_alone and client.replies.held_reply and transaction is not None and not transaction.results_sent:
@@ -169,7 +170,7 @@ def _complete(client: Client, run: Callable[[], Work]) -> Generator[Signal, None
 def _send_or_hold(client: Client, reply: bytes) -> None:
     """Send the end of a statement's reply, or hold it back if Sync still has to commit its writes."""
     transaction = client.block.transaction
-    if not client.block.in_block and transaction is not None and transaction.must_propose:
+    if not client.block.state.in_block and transaction is not None and transaction.must_propose:
         client.replies.held_reply = reply
     else:
         client.connection.send(reply)

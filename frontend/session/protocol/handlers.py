@@ -42,6 +42,7 @@ from frontend.session.protocol.fast_path import TAGS_COUNT, PreparedBatch, build
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
 from frontend.session.state import as_of, identity, initial_settings, strict
+from frontend.session.state.block_state import ENDED, FAILED, OPEN
 from frontend.session.state.client import Client
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal
@@ -114,8 +115,8 @@ class Session(Client):
         initial_settings.apply(self.context, connection.startup)
         if gateway.profile.is_strict:
             strict.restrict(self)
-        self.block.set_default_modes()
-        self.block.reset_state()
+        self.block.modes.load_defaults()
+        self.block.modes.reset()
         settings.on_change = self._on_change
         self._set_timer()
         for name in OF_CONNECTION:
@@ -131,7 +132,7 @@ class Session(Client):
         self._set_account()
         self.block.counts.sessions += 1
 
-    transaction_status = property(attrgetter("block.status"))
+    transaction_status = property(attrgetter("block.state.status"))
     """The transaction status that ReadyForQuery reports. Hot path: this form needs no Python call."""
 
     @property
@@ -156,7 +157,7 @@ class Session(Client):
         if lowered == "client_encoding" and self.replies.worker_side is None:
             self.connection.set_client_encoding(self.settings.get(lowered) or "UTF8")
         if lowered.startswith("default_transaction_"):
-            self.block.set_default_modes()
+            self.block.modes.load_defaults()
 
     def _set_account(self) -> None:
         context, role = self.context, self.context.login_role_oid
@@ -221,11 +222,11 @@ class Session(Client):
         if block.transaction is not None or self.settings.undo:
             replies = self.replies
             replies.repeat = statement
-            if block.deferred:
+            if block.constraints.pending:
                 self.tasks.start(self._commit_in_task(reply))
                 return b""
             replies.reply = reply
-            if not block.commit(self.connection.suspend, self._decided):
+            if not block.commit.start(self.connection.suspend, self._decided):
                 return b""
             replies.prefix = b""
         else:
@@ -242,7 +243,7 @@ class Session(Client):
         """
         replies = self.replies
         repeat, replies.repeat = replies.repeat, None
-        if error is None or repeat is None or not self.block.may_retry:
+        if error is None or repeat is None or not self.block.commit.may_retry:
             replies.decided(error)
         else:
             self.connection.report()  # the reply will be sent by the retry task instead
@@ -255,7 +256,7 @@ class Session(Client):
         try:
             yield from self.runner.commit()
         except SqlError:
-            if repeat is None or not self.block.may_retry:
+            if repeat is None or not self.block.commit.may_retry:
                 raise
             yield from self._retry_statement(repeat)
         else:
@@ -285,9 +286,9 @@ class Session(Client):
         elif not isinstance(end, (LockConflict, MustWait, WouldBlock)):
             raise end
         elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
-            self.block.undo_statement()
+            self.block.statement.undo()
         if self.block.transaction is not None and not statement[0].has_side_effects:
-            self.block.begin_statement()  # An inline read has set no mark, so a retry would undo the statement before.
+            self.block.statement.begin()  # An inline read has set no mark, so a retry would undo the statement before.
         self.limits.begin_statement()
         missed = end.pending if isinstance(end, WouldBlock) else None
         if missed is not None and self.block.transaction is None and not self.settings.touched:
@@ -373,7 +374,7 @@ class Session(Client):
         """
         if missed is not None:
             wait(missed)
-        if self.block.in_block:
+        if self.block.state.in_block:
             self._send_whole((yield from run()))
             self.limits.idle()
         elif commits:
@@ -403,7 +404,7 @@ class Session(Client):
             planned = lifted.planned
             if (
                 planned.compiled.inline
-                and self.block.status != "E"
+                and self.block.state is not FAILED
                 and (self.block.transaction is None or not self.block.must_plan_again)
                 and not (meter.has_budget and self.throttle.is_due())
             ):
@@ -431,7 +432,7 @@ class Session(Client):
     def _query_inline(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str, began: float) -> bool:
         """Run a cached inline plan. Return False, before it has begun, if checking a literal needs a task."""
         planned = lifted.planned
-        in_block = self.block.status != "I"
+        in_block = self.block.state.in_block
         self.context.begin_statement(in_block)
         if lifted.converters is not None:
             try:
@@ -479,7 +480,7 @@ class Session(Client):
 
     def _begin_message(self) -> None:
         """Reset the timestamps, so that a 'now' literal or parameter uses this message's or transaction's time."""
-        self.context.begin_statement(self.block.in_block or self.block.transaction is not None)
+        self.context.begin_statement(self.block.state.in_block or self.block.transaction is not None)
 
     def _parse(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
         self.statements.prepare(name, sql, parameter_types)
@@ -532,7 +533,7 @@ class Session(Client):
         columns = (
             planned.columns if planned is not None else dispatch.columns_of(self, statement.node, statement.parameters)
         )
-        if columns and self.block.status == "E":
+        if columns and self.block.state is FAILED:
             raise in_failed_transaction()
         if planned is not None:
             self.connection.send(planned.description(planned.text_formats))
@@ -559,14 +560,14 @@ class Session(Client):
         self.replies.release()
         self._begin_message()
         prepared = self.statements.find(statement)
-        if self.block.status == "E" and (prepared.node is None or not is_transaction_exit(prepared.node)):
+        if self.block.state is FAILED and (prepared.node is None or not is_transaction_exit(prepared.node)):
             raise in_failed_transaction()
         if portal and portal in self.portals.by_name:
             raise SqlError("42P03", f'cursor "{portal}" already exists')
         if self.block.must_plan_again and isinstance(prepared.node, PLANNABLE):
             self.block.advance_snapshot()
         if isinstance(prepared.node, ast.AsOfQuery):
-            self.context.begin_statement(self.block.in_block or self.block.transaction is not None)
+            self.context.begin_statement(self.block.state.in_block or self.block.transaction is not None)
             self.tasks.start(
                 self._bind_as_of(prepared, prepared.node, portal, parameter_formats, parameters, result_formats)
             )
@@ -632,7 +633,7 @@ class Session(Client):
     def describe_portal(self, name: str) -> None:
         """Handle a Describe message for a portal."""
         portal = self.portals.find(name)
-        if portal.columns and self.block.status == "E":
+        if portal.columns and self.block.state is FAILED:
             raise in_failed_transaction()
         if portal.planned is not None:
             self.connection.send(portal.planned.description(portal.formats))
@@ -668,7 +669,7 @@ class Session(Client):
             and not self.block.must_plan_again
             and not (self.meter.has_budget and self.throttle.is_due())
         ):
-            if self.block.status == "E":
+            if self.block.state is FAILED:
                 raise in_failed_transaction()
             self.current_sql = prepared.sql if prepared is not None else ""
             statement = (planned, found.formats, False, b"", prepared)
@@ -691,7 +692,7 @@ class Session(Client):
 
     def _execute_inline(self, portal: Portal, planned: PlannedStatement) -> None:
         self.meter.start()
-        in_block = self.block.status != "I"
+        in_block = self.block.state.in_block
         self.context.begin_statement(in_block or self.block.transaction is not None)
         portal.exhausted = portal.finished = True
         portal.state = self.runner.state
@@ -706,25 +707,26 @@ class Session(Client):
     def sync(self) -> None:
         """Handle a Sync message by committing the implicit transaction of the extended-query batch."""
         block, replies = self.block, self.replies
-        if block.in_block:
+        if block.state.in_block:
             replies.release()
             self.limits.watch()
             return
         if block.transaction is None and not self.settings.touched:
             replies.release()
-            if not block.has_ended:
+            if block.state is ENDED:
+                block.move("new message")
+            else:
                 block.counts.committed += 1
                 self.meter.end_transaction()
-            block.has_ended = False
             if self.portals.by_name:
                 self.portals.transaction_ended(True)
             self.limits.idle()
             return
         replies.reply, replies.held_reply = replies.held_reply, b""
-        if block.deferred:
+        if block.constraints.pending:
             self.tasks.start(self._commit_in_task(replies.reply))
             return
-        if block.commit(self.connection.suspend, self._decided):
+        if block.commit.start(self.connection.suspend, self._decided):
             if replies.reply:
                 self.connection.send(replies.reply)
             self.limits.idle()
@@ -775,18 +777,18 @@ class Session(Client):
                 return None
             if batch.node is not None:
                 return self._run_control(batch, described, began)
-        in_block = block.status == "T"
+        in_block = block.state.in_block
         if transaction is None:
-            if block.status == "E" or (not permitted and self.reads.waits):
+            if block.state is FAILED or (not permitted and self.reads.waits):
                 return None
-        elif not in_block or (not permitted and transaction.is_read_committed and self.reads.waits):
+        elif block.state is not OPEN or (not permitted and transaction.is_read_committed and self.reads.waits):
             return None
-        meter, context = self.meter, self.context
+        meter = self.meter
         if (batch.is_short and not batch.may_run(in_block)) or (meter.has_budget and self.throttle.is_due()):
             return None
-        context.statement_us = 0  # Hot path: `begin_statement`, inlined
+        self.context.statement_us = 0  # Hot path: `begin_statement`, inlined
         if not in_block:
-            context.transaction_us = 0
+            self.context.transaction_us = 0
         try:
             values = batch.read(body, batch.head_bytes)
         except (StructError, MustRetry):
@@ -804,8 +806,9 @@ class Session(Client):
         try:
             runner = self.runner
             state = runner.state
-            transaction = block.next_statement() if in_block or batch.has_side_effects else block.reader()
-            if state.transaction is not transaction or state.constraints_deferred is not block.constraints_deferred:
+            if transaction is None or transaction.snapshot != self.view.snapshot:
+                transaction = block.next_statement() if in_block or batch.has_side_effects else block.reader()
+            if state.transaction is not transaction or state.constraints_deferred is not block.constraints.modes:
                 runner.prepare(transaction, values)
             else:
                 state.parameters = values
@@ -815,10 +818,10 @@ class Session(Client):
                     transaction.depend(batch.relations)
                 rows = batch.run(state)
             elif batch.is_short:
-                block.begin_statement()
+                block.statement.begin()
                 rows = runner.write_short(batch.planned, state)
             else:
-                block.begin_statement()
+                block.statement.begin()
                 rows = runner.write_inline(batch.planned, state)
             reply = prefix + batch.encode(rows) if rows and batch.encode is not None else prefix
             count = len(rows) if batch.counts_rows else state.processed
@@ -856,7 +859,7 @@ class Session(Client):
     def _run_control(self, batch: PreparedBatch, described: bool, began: float) -> bytes | None:
         """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""
         node = batch.node
-        if node is None or self.block.status == "E":
+        if node is None or self.block.state is FAILED:
             return None
         prefix = batch.described if described else messages.BIND_COMPLETE
         reply = transactions.run_fast_path(self, node, prefix)

@@ -92,6 +92,6 @@ def _held_bytes(client: Client) -> int:
         size += sum(map(size_of, portal.parameters)) + (portal.state.kept_bytes if portal.state is not None else 0)
     size += sum(text_bytes(statement.sql) for statement in client.statements.by_name.values())
     if (transaction := client.block.transaction) is not None:
-        size += min(transaction.bytes, client.gateway.transaction_bytes_max)
-        size += _WRITE_BYTES * len(in_memory(transaction.writes))
+        size += min(transaction.buffer.bytes, client.gateway.transaction_bytes_max)
+        size += _WRITE_BYTES * len(in_memory(transaction.buffer.writes))
     return size

@@ -17,6 +17,7 @@ from frontend.evaluation.system_information import Steps
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.protocol.handlers import Session
 from frontend.session.state import as_of
+from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.session.state.walsender import WalSender
@@ -93,7 +94,7 @@ class ReplicationSession(Session):
         return all(isinstance(each.statement, ast.Show) for each in self.gateway.parse(sql))
 
     def _run(self, sql: str) -> Steps[None]:
-        if self.block.status == "E":
+        if self.block.state is FAILED:
             raise in_failed_transaction()
         command = replication_commands.read_command(sql)
         if isinstance(command, replication_commands.IdentifySystem):
@@ -148,10 +149,10 @@ class ReplicationSession(Session):
         """Return why the slot's snapshot cannot be exported or used in this transaction, or "" if it can."""
         block, settings = self.block, self.settings
         if use == "export":
-            return "not be called inside a transaction" if block.in_block else ""
+            return "not be called inside a transaction" if block.state.in_block else ""
         if use == "nothing":
             return ""
-        if not block.in_block:
+        if not block.state.in_block:
             return "be called inside a transaction"
         if settings.get("transaction_isolation") != "repeatable read":
             return "be called in REPEATABLE READ isolation mode transaction"
@@ -164,7 +165,7 @@ class ReplicationSession(Session):
     # ── streaming ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _start(self, command: replication_commands.StartReplication) -> Steps[None]:
-        if self.block.in_block:
+        if self.block.state.in_block:
             raise SqlError("25001", "START_REPLICATION cannot run inside a transaction block")
         self.gateway.slots.require_free(self.gateway.slots.require(command.name), self.slots.process_id)
         output = output_of(command.options, command.name)

@@ -18,6 +18,7 @@ from frontend.session.commands import bulk_values, copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol.read_barrier import reads_now
 from frontend.session.state import as_of
+from frontend.session.state.block_state import ENDED, FAILED
 from frontend.session.state.portals import BATCH_ROWS
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.sql.executor.spilling import SpilledRows
@@ -49,9 +50,9 @@ def run_planned(client: Client, sql: str) -> Generator[Signal, None, None]:
 
 def begin_statement(client: Client) -> None:
     """Begin a statement: reset its timestamps, start statement_timeout, and clear the undo callbacks for retries."""
-    client.context.begin_statement(client.block.in_block or client.block.transaction is not None)
+    client.context.begin_statement(client.block.state.in_block or client.block.transaction is not None)
     client.limits.begin_statement()
-    client.block.restorers.clear()
+    client.block.statement.restorers.clear()
 
 
 def run_large(client: Client, sql: str) -> Generator[Signal, None, None]:
@@ -65,7 +66,7 @@ def run_large(client: Client, sql: str) -> Generator[Signal, None, None]:
     block = client.block
     began = block.transaction is None
     run = partial(client.runner.execute, partial(_read_large, client, sql), "worker")
-    result = yield from run() if block.in_block else client.runner.until_committed(run)
+    result = yield from run() if block.state.in_block else client.runner.until_committed(run)
     if isinstance(result, bytes):
         client.connection.send(result)
         client.limits.idle()
@@ -82,7 +83,7 @@ def _read_large(client: Client, sql: str) -> Generator[Signal, None, bytes | lis
     must run in a worker) for each statement.
     """
     parsed = client.gateway.parse(sql)
-    if len(parsed) == 1 and isinstance(parsed[0].statement, PLANNABLE) and client.block.status != "E":
+    if len(parsed) == 1 and isinstance(parsed[0].statement, PLANNABLE) and client.block.state is not FAILED:
         return (yield from _plan_and_stream(client, parsed[0], sql))
     return [
         (each.source, each.position, len(each.source) > TEXT_HERE_MAX and isinstance(each.statement, PLANNABLE))
@@ -104,30 +105,29 @@ def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | 
         connection.send(messages.EMPTY_QUERY_RESPONSE)
         return
     several = count > 1
-    block.has_ended = False
+    block.move("new message")
     for place, statement in enumerate(parsed):
         last = place == count - 1
-        if block.status == "E" and not is_transaction_exit(statement.statement):
+        if block.state is FAILED and not is_transaction_exit(statement.statement):
             raise in_failed_transaction()
         begin_statement(client)
-        block.implicit_several = several and not block.in_block
+        if several:
+            block.move("several statements")
         if place:
             yield TICK
         if several and block.takes_snapshot and reads_now(client, statement.statement):
             client.context.catch_up()
         run = partial(_run_statement, client, statement, None if several else whole)
-        is_alone = not (several or block.in_block or isinstance(statement.statement, ast.Transaction))
+        is_alone = not (several or block.state.in_block or isinstance(statement.statement, ast.Transaction))
         try:
             reply = yield from client.runner.until_committed(run) if is_alone else run()
         except SqlError as error:
             if whole is None and error.position and not isinstance(statement.statement, PLANNABLE):
                 error.position += statement.position - 1  # the statement was parsed separately
             raise
-        if not (is_alone or block.in_block) and (last or block.has_ended):
+        if not (is_alone or block.state.in_block) and (last or block.state is ENDED):
             yield from client.runner.commit()
-        block.has_ended = False
         connection.send(reply)
-    block.implicit_several = False
     client.limits.idle()
 
 

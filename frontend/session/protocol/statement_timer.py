@@ -135,7 +135,7 @@ def timer_for(client: Client) -> StatementTimer | None:
     """Return a timer for the session's settings, or None if they enable neither logging nor tracking."""
     milliseconds_min = client.settings.amount(LOG_MIN_DURATION_STATEMENT)
     # What a rollback-only session tries is not part of the workload.
-    is_counted = client.settings.get(TRACK_STATEMENTS) != "none" and not client.block.is_rollback_only
+    is_counted = client.settings.get(TRACK_STATEMENTS) != "none" and not client.block.modes.is_rollback_only
     return (
         StatementTimer(client, milliseconds_min, is_counted=is_counted) if is_counted or milliseconds_min >= 0 else None
     )

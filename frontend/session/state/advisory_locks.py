@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import AdvisoryKey, LockRow, Steps
 from frontend.gateway.advisory_locks import AdvisoryLockRequest, LockKey
+from frontend.transaction.lock_requests import confirm_locks
 
 if TYPE_CHECKING:
     from frontend.gateway.advisory_locks import AdvisoryLocks, Done
@@ -79,6 +80,7 @@ class SessionLocks:
         self._released: dict[_Name, int] = {}  # release counts from earlier attempts of the current statement
         self._kept: set[_Held] = set()  # acquired by earlier attempts; reserved until the statement ends
         self._is_closed = False
+        block.participants.members.append(self)
 
     # ── acquiring ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -95,7 +97,7 @@ class SessionLocks:
             if len(self._held) >= LOCKS_MAX:
                 raise SqlError("53200", "out of shared memory", hint=f"A session can have {LOCKS_MAX} advisory locks.")
             if self._block.transaction is not None:
-                self._block.transaction.confirm_locks()  # taking the locks out of order could cause a deadlock
+                confirm_locks(self._block.transaction)  # taking the locks out of order could cause a deadlock
             ticket = self._locks.ticket(
                 LockKey(self._session.database, *key), self._session.process_id, is_shared=is_shared
             )
@@ -230,7 +232,7 @@ class SessionLocks:
         if transaction is None or not transaction.proposed:
             self._end()
         else:
-            self._block.has_participants = True
+            self._block.participants.are_enlisted = True
 
     def _end(self) -> None:
         held, self._held, self._taken = self._held, {}, []
@@ -268,10 +270,10 @@ class SessionLocks:
 
     def _remember(self, name: _Name) -> None:
         """Register a restorer before the current statement changes the session-level count of a lock."""
-        if name not in self._block.restorers:
+        if name not in self._block.statement.restorers:
             held = self._held.get(name)
             counts = 0 if held is None else held.session_count, self._released.get(name, 0)
-            self._block.restorers[name] = partial(self._restore, name, held, *counts)
+            self._block.statement.restorers[name] = partial(self._restore, name, held, *counts)
 
     def _restore(self, name: _Name, before: _Held | None, count: int, given_up_count: int) -> None:
         held = self._held.get(name)
@@ -281,7 +283,7 @@ class SessionLocks:
             held.session_count = count if is_kept else 0
             self._kept.add(held)
 
-    # ── transactions (`frontend.session.state.transaction_block.Participant`) ─────────────────────────────────────────
+    # ── transactions (`frontend.session.state.participants.Participant`) ─────────────────────────────────────────
 
     def mark(self) -> int:
         """Return the number of transaction-level acquisitions so far, as a savepoint for `rollback_to` and `undo`."""
@@ -314,7 +316,7 @@ class SessionLocks:
         self.rollback_to(0)
         self.end_statement()
         if any(held.ticket.version for held in self._held.values()):
-            self._block.has_participants = True  # the next commit depends on these locks too
+            self._block.participants.are_enlisted = True  # the next commit depends on these locks too
 
 
 def _mode(ticket: AdvisoryLockRequest) -> str:

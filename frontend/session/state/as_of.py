@@ -79,7 +79,7 @@ def begin(
     """
     if context.gateway.profile.is_strict:
         check_syntax(clause)
-    if context.block.transaction is not None and context.block.as_of is None:
+    if context.block.transaction is not None and context.block.modes.as_of is None:
         raise _has_snapshot()
     wanted = resolve_target(context, clause, parameters or {}, types or {})
     if clause.kind == "position":
@@ -122,18 +122,18 @@ def enter(context: SessionContext, snapshot: int, *, is_historical: bool = True)
             started, or if a function is running.
     """
     if context.block.transaction is not None:
-        if context.block.as_of != snapshot:
+        if context.block.modes.as_of != snapshot:
             raise _has_snapshot()
         return
     # The names and privileges of a bound portal, or of a function's caller, were checked against the current catalog.
-    if context.block.has_unstarted_plan() or context.block.is_nested:
+    if context.block.session.portals.has_unstarted_plan() or context.block.statement.is_nested:
         raise _has_snapshot()
     if context.block.savepoints:  # ending the savepoint would undo READ ONLY but keep the snapshot
         raise SqlError("25001", "AS OF and SET TRANSACTION SNAPSHOT must not be called in a subtransaction")
-    if context.block.in_block:
+    if context.block.state.in_block:
         context.set_setting("transaction_read_only", "on", True)
-    context.block.as_of = snapshot
     context.block.begin_at_snapshot(snapshot, is_historical=is_historical)
+    context.block.modes.as_of = snapshot
 
 
 @contextmanager

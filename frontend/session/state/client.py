@@ -35,6 +35,7 @@ from frontend.session.state.throttle import Throttle
 from frontend.session.state.transaction_block import TransactionBlock
 from frontend.settings.settings import Settings
 from frontend.sql.executor.temporary_files import TemporaryFiles
+from frontend.transaction.meter import Meter
 from frontend.transaction.remote_locks import Requester
 
 if TYPE_CHECKING:
@@ -69,9 +70,10 @@ class Client:
         self.view = gateway.view
         self.workers = gateway.workers
         self.settings = Settings()
-        self.block = TransactionBlock(gateway, self.settings, login.database)
-        self.meter = self.block.meter
+        self.meter = Meter()
         self.tasks = TaskRunner(connection, self.meter)
+        requester = Requester(connection.startup.process_id, login.database, self.tasks)
+        self.block = TransactionBlock(self, gateway, self.settings, self.meter, requester)
         self.context = SessionContext(
             connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), login.role
         )
@@ -86,15 +88,9 @@ class Client:
         self.statements = Statements(gateway, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others
-        self.block.context = self.context
-        self.block.requester = Requester(connection.startup.process_id, login.database, self.tasks)
-        self.block.ended = self._transaction_ended
-        self.block.oldest_cursor = lambda: self.portals.oldest_snapshot
-        self.block.has_unstarted_plan = self.portals.has_unstarted_plan
         self.inbox = SessionInbox(gateway.notifications, login.database, connection, self.block)
         self.slots = SessionSlots(gateway, connection, self.context, self.tasks)
         self.locks = SessionLocks(gateway, self.slots, self.lock_wait, self.block, self.tasks)
-        self.block.participants = (self.inbox, self.locks)
         self.sender: WalSender | None = None
         self.copy_input: CopyInput | None = None
         self.timer: Timer | None = None
@@ -112,13 +108,13 @@ class Client:
         """Return this object. Offloading reads `self.session` from a stack frame to find a statement's session."""
         return self
 
-    def _transaction_ended(self, committed: bool) -> None:
+    def transaction_ended(self, committed: bool) -> None:
         """Clean up session state at the end of every transaction. Hot path."""
         if self.portals.by_name:
             self.portals.transaction_ended(committed)
         if self.context.undone_oids and not (self.portals.by_name or self.context.routines.depth):
             self.context.undone_oids.clear()
-        self.context.end_transaction()
+        self.context.transaction_us = 0  # the next statement sets a new timestamp
         if self.block.temporary is not None:
             self.context.sequences.forget_dropped(self.block.newest_catalog)
         if self.limits.idle_ms:

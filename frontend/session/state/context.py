@@ -20,7 +20,7 @@ from frontend.evaluation.strong_reads import SHARED_SECONDS
 from frontend.session.state import identity
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.notices import Notices
-from frontend.session.state.transaction_block import MODES
+from frontend.session.state.transaction_modes import MODES
 from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, require_short, split_identifiers
@@ -147,10 +147,6 @@ class SessionContext:
         """Fix the value of now() at BEGIN."""
         self.statement_us = self.transaction_us = postgres_now()
 
-    def end_transaction(self) -> None:
-        """Reset the transaction timestamp, so that the next statement sets a new one."""
-        self.transaction_us = 0
-
     @property
     def statement_timestamp(self) -> int:
         if not self.statement_us:
@@ -208,7 +204,7 @@ class SessionContext:
 
     @property
     def is_rollback_only(self) -> bool:
-        return self.block.is_rollback_only
+        return self.block.modes.is_rollback_only
 
     def identity_changed(self) -> None:
         """Reload the role OIDs after SET ROLE, SET SESSION AUTHORIZATION, or a rollback of either."""
@@ -526,13 +522,13 @@ class SessionContext:
         if inside is not None:
             inside.ask("set_parameter", name, value, is_local, self.settings.is_at_mark)
         lowered, block = name.lower(), self.block
-        block.remember_settings()
+        block.statement.remember_settings()
         self.known_scope = 0
         if lowered in MODES:
-            value = block.set_mode(lowered, value)
+            value = block.modes.set(lowered, value)
             is_local = True  # a mode is reset at transaction end, however it was set
-        elif lowered.startswith("default_transaction_") and (block.in_block or block.compounds):
-            block.pin_modes()
+        elif lowered.startswith("default_transaction_") and (block.state.in_block or block.statement.compounds):
+            block.modes.pin()
         elif lowered == "default_text_search_config" and value is not None:
             value = configuration_setting(self, value)
         if self._acting_role and lowered in IDENTITY:
@@ -583,8 +579,8 @@ class SessionContext:
         Later nextval calls of this attempt are thus hidden from the retry. Calls made before this point are repeated by
         it.
         """
-        if self.gateway.workers.worker_side is None and "sequences" not in self.block.restorers:
-            self.block.restorers["sequences"] = self.sequences.restorer()
+        if self.gateway.workers.worker_side is None and "sequences" not in self.block.statement.restorers:
+            self.block.statement.restorers["sequences"] = self.sequences.restorer()
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
         self._require_sequence(sequence_oid, "w")
@@ -611,7 +607,7 @@ class SessionContext:
     def _refuse_read_only(self, what: str, sequence_oid: int) -> None:
         transaction = self.block.transaction
         # A query without writes has no transaction yet, and the CHECK of a domain can still call nextval.
-        is_read_only = self.block.read_only if transaction is None else transaction.read_only
+        is_read_only = self.block.modes.read_only if transaction is None else transaction.read_only
         if is_read_only and not is_temporary(sequence_oid):
             raise SqlError("25006", f"cannot execute {what} in a read-only transaction")
 

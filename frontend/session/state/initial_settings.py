@@ -57,7 +57,7 @@ def apply(context: SessionContext, startup: Startup) -> None:
                 settings.set_base("default_transaction_read_only", "on")
             else:
                 settings.set_base("default_transaction_isolation", "repeatable read")
-                context.block.is_rollback_only = True
+                context.block.modes.is_rollback_only = True
                 context.sequences.make_private()
     except SqlError as error:
         error.severity = "FATAL"

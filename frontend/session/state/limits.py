@@ -85,7 +85,7 @@ class Limits:
         """
         self.refresh()
         self.close()
-        in_block = self._block.status != "I"
+        in_block = self._block.state.in_block
         limit_ms = self.idle_in_block_ms if in_block else self.idle_ms
         if limit_ms:
             connection = self._connection

@@ -62,6 +62,7 @@ class SessionInbox:
         self._timer: Any = None
         self._subscribed: Set[str] = frozenset()
         self._is_closed = False
+        block.participants.members.append(self)
 
     @property
     def used(self) -> float:
@@ -152,7 +153,7 @@ class SessionInbox:
         if not self._waiting:
             return
         connection, block = self._connection, self._block
-        if block.status != "I" or block.transaction is not None:
+        if block.state.in_block or block.transaction is not None:
             connection.report()
         elif not connection.write_paused:
             channels = self.channels

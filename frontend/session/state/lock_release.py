@@ -37,7 +37,7 @@ class IncrementalRelease:
     def __init__(self, transaction: Transaction) -> None:
         self._loop = asyncio.get_running_loop()
         self._transaction: Transaction | None = transaction
-        self._writes = transaction.writes
+        self._writes = transaction.buffer.writes
         self._loop.call_soon(self._begin)
 
     def _begin(self) -> None:

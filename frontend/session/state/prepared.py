@@ -15,6 +15,7 @@ from frontend.gateway.node_state import PARSED_TEXT_MAX
 from frontend.gateway.parameter_lists import plan_lists
 from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, PlannedStatement, text_bytes
 from frontend.session.state import as_of
+from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
@@ -153,7 +154,7 @@ class Statements:
             if oid and not self._gateway.is_type(self._context, oid):
                 raise SqlError("XX000", f"cache lookup failed for type {oid}")
         statement = PreparedStatement(name, sql, node, parameter_types, 0 if not name else postgres_now(), False)
-        if node is not None and self._block.status == "E" and not ast.is_transaction_exit(node):
+        if node is not None and self._block.state is FAILED and not ast.is_transaction_exit(node):
             raise in_failed_transaction()
         self.plan_first(statement)
         statement.lacks_comments = text is not sql
@@ -162,7 +163,7 @@ class Statements:
 
     def _prepare_template(self, name: str, sql: str, parameter_types: Sequence[int]) -> PreparedStatement | None:
         """Prepare a statement with a long VALUES list or IN lists. Return None if the text is not of that form."""
-        if self._block.status == "E":
+        if self._block.state is FAILED:
             return None
         statement = PreparedStatement(name, sql, _TEMPLATE, parameter_types, 0 if not name else postgres_now(), False)
         statement.validity = self._context.scope()  # read first, because the schema may change meanwhile

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
 from frontend.sql.executor.state import Sleep
+from frontend.transaction.lock_requests import blocking_lock_for, confirm_locks, release_unneeded
 from frontend.transaction.locks import UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
 from storage.catalog.objects import is_temporary
 
@@ -74,7 +75,7 @@ class StatementRetry:
             SqlError: 40001 if the conflict is with writes made before the enclosing statement.
         """
         yield TICK
-        for _ in self._block.undo_compound():
+        for _ in self._block.statement.undo_compound():
             yield TICK
         self._block.advance_snapshot()
 
@@ -83,7 +84,7 @@ class StatementRetry:
         if self._waited_for:
             waited_for, self._waited_for = self._waited_for, []
             if self._block.transaction is not None:
-                self._block.transaction.release_unneeded(waited_for)
+                release_unneeded(self._block.transaction, waited_for)
                 self._locks.grant_after_downgrade(self._block.transaction)
 
     def undo_if_conflicting(self, deadline: float) -> Generator[Signal, None, bool]:
@@ -98,7 +99,7 @@ class StatementRetry:
         transaction = block.transaction
         if transaction is None or (row_locks := transaction.lock_manager) is None:
             return False
-        if not (row_locks.is_remote or (transaction.takes_locks and transaction.has_written)):
+        if not (row_locks.is_remote or (transaction.takes_locks and transaction.buffer.has_written)):
             return False
         try:
             if not self._has_conflict(transaction, row_locks) or perf_counter() > deadline:
@@ -107,16 +108,16 @@ class StatementRetry:
             yield from self._undo_and_wait(conflict)
             return True
         yield TICK
-        block.undo_statement()
+        block.statement.undo()
         block.advance_snapshot()
-        block.begin_statement()
+        block.statement.begin()
         return True
 
     def _has_conflict(self, transaction: Transaction, row_locks: LockTable) -> bool:
         """Check whether COMMIT would reject the writes. Raise `LockConflict` if rows or changed objects are locked."""
         block = self._block
         may_retry = transaction.takes_locks and not transaction.results_sent  # otherwise COMMIT decides
-        has_written = may_retry and transaction.has_written
+        has_written = may_retry and transaction.buffer.has_written
         for oid in sorted(transaction.catalog_changes) if has_written else ():
             if oid in block.snapshot_catalog.objects and not is_temporary(oid):
                 row_locks.require(oid, transaction, UPDATE)
@@ -150,13 +151,13 @@ class StatementRetry:
                     "already."
                 ),
             )
-        block.undo_statement()
+        block.statement.undo()
         if isinstance(conflict, WritesTooMuch):
             transaction.stays_in_node = True
         elif not isinstance(conflict, MustRetry):
             yield from self._acquire(conflict, transaction)
         block.advance_snapshot()
-        block.begin_statement()
+        block.statement.begin()
 
     def _acquire(self, conflict: LockConflict, transaction: Transaction) -> Generator[Signal, None, None]:
         """Wait for the lock that `conflict` names, and then for the further ones that it lists, in order."""
@@ -171,7 +172,7 @@ class StatementRetry:
                     self._waited_for.append(key)
                     yield from self.wait(LockConflict(key, strength))
             try:
-                transaction.confirm_locks()
+                confirm_locks(transaction)
                 return
             except LockConflict as following:
                 conflict = following
@@ -218,11 +219,11 @@ def conflict_behind(error: SqlError, transaction: Transaction) -> LockConflict |
     With remote locks, the statement has run past requests that may still be refused.
     """
     key, is_duplicate = error.violating_key, error.sqlstate in ("23505", "23P01")
-    conflict = None if key is None else transaction.blocking_lock_for(key, is_duplicate=is_duplicate)
+    conflict = None if key is None else blocking_lock_for(transaction, key, is_duplicate=is_duplicate)
     if not transaction.has_remote_locks or error.sqlstate.startswith(_FINAL_ERRORS):
         return conflict
     try:
-        transaction.confirm_locks()
+        confirm_locks(transaction)
     except LockConflict as refused:
         return refused
-    return None if key is None else transaction.blocking_lock_for(key, is_duplicate=is_duplicate)  # with newer commits
+    return None if key is None else blocking_lock_for(transaction, key, is_duplicate=is_duplicate)  # with newer commits

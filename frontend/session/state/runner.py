@@ -10,7 +10,7 @@ A message handler may make the first attempt itself, without a task (`run_inline
 
 A statement keeps its row locks across attempts, so that each attempt gets further. Each attempt draws new sequence
 values, but notices are not repeated (`frontend.session.state.notices`), and changes to session state are undone
-(`TransactionBlock.restorers`). An attempt that sends rows to the client sets `Transaction.results_sent`, and is final.
+(`CurrentStatement.restorers`). An attempt that sends rows to the client sets `Transaction.results_sent`, and is final.
 
 Hot path: `run_inline` and `write_inline`. `Session.run_extended_batch` duplicates the first to avoid its calls.
 """
@@ -127,7 +127,7 @@ class Runner:
         Args:
             is_compound: The attempt calls `execute` for statements of its own. Each of those waits for locks and is
                 retried by itself. The whole is retried only if another region has changed rows that it has written.
-            after: The exception that ended a first attempt, which the caller made after `begin_statement`. If that
+            after: The exception that ended a first attempt, which the caller made after `statement.begin`. If that
                 attempt was offloaded, its forked worker is followed to the end.
 
         Raises:
@@ -135,7 +135,7 @@ class Runner:
                 another region that a retry cannot resolve.
         """
         block, retry, notices = self._block, self._retry, self._context.notices
-        if block.is_nested:
+        if block.statement.is_nested:
             return (yield from attempt())
         meter = block.meter
         if after is None:
@@ -143,14 +143,14 @@ class Runner:
                 yield from self._throttle.wait()
             if block.transaction is not None and block.transaction.is_read_committed:
                 self._context.catch_up()
-            if is_compound or where != "node":  # a savepoint and a forked worker both need the snapshot
+                block.advance_snapshot()
+            elif is_compound or where != "node":  # a savepoint and a forked worker both need the snapshot
                 block.current()
-            block.advance_snapshot()
-            block.begin_statement()
+            block.statement.begin()
         if block.transaction is not None:
             block.transaction.stays_in_node = False
         if is_compound:
-            block.begin_compound()
+            block.statement.begin_compound()
         deadline, notices_mark = perf_counter() + RETRY_SECONDS_MAX, notices.mark()
         try:
             worker = offloaded_to(after)
@@ -178,7 +178,7 @@ class Runner:
         finally:
             after = None  # a reference cycle through its traceback would keep the attempt's memory
             if is_compound:
-                block.end_compound()
+                block.statement.end_compound()
             self._end_statement()
 
     def wait_for(self, conflict: LockConflict) -> Generator[Signal, None, None]:
@@ -192,9 +192,9 @@ class Runner:
 
     def _end_statement(self) -> None:
         """Clean up after a statement's last attempt, unless an enclosing statement may still be retried."""
-        if not self._block.compounds:
+        if not self._block.statement.compounds:
             self._context.notices.end_statement()
-            for participant in self._block.participants:
+            for participant in self._block.participants.members:
                 participant.end_statement()
 
     # ── commits ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -211,17 +211,17 @@ class Runner:
         try:
             while True:
                 if is_retry:
-                    block.restart()
-                block.is_alone = True
+                    block.statement.restart_transaction()
+                block.statement.is_alone = True
                 try:
                     result = yield from run()
                 finally:
-                    block.is_alone = False
+                    block.statement.is_alone = False
                 may_repeat = block.transaction is not None and not block.transaction.results_sent
                 try:
                     yield from self.commit()
                 except SqlError:
-                    if not (may_repeat and block.may_retry) or perf_counter() > deadline:
+                    if not (may_repeat and block.commit.may_retry) or perf_counter() > deadline:
                         raise
                     is_retry = True
                 else:
@@ -234,17 +234,17 @@ class Runner:
         """Run deferred constraint checks, commit, and wait for the verdict, as part of a task.
 
         Raises:
-            SqlError: A deferred check failed, or the commit was rejected. `TransactionBlock.may_retry` then tells
+            SqlError: A deferred check failed, or the commit was rejected. `SessionCommit.may_retry` then tells
                 whether the cause is transient.
         """
         block, tasks = self._block, self.session.tasks
-        block.may_retry = False
-        while block.deferred:
-            if any(isinstance(check, Event) for check in block.deferred):
+        block.commit.may_retry = False
+        while block.constraints.pending:
+            if any(isinstance(check, Event) for check in block.constraints.pending):
                 # Triggers write, so they are retried like a statement. `until_committed` may still undo the one before.
-                earlier = dict(block.restorers)
+                earlier = dict(block.statement.restorers)
                 yield from self.execute(self._check_deferred)
-                block.restorers.update(earlier)
+                block.statement.restorers.update(earlier)
                 continue
             try:
                 yield from self._check_deferred()
@@ -259,7 +259,7 @@ class Runner:
             decided.append(error)
             tasks.wake()
 
-        if block.commit(proposing, done):
+        if block.commit.start(proposing, done):
             return
         while not decided:
             yield PARK
@@ -270,7 +270,7 @@ class Runner:
     def _check_deferred(self) -> Generator[Signal, None, None]:
         if self._block.takes_snapshot:
             self._context.catch_up()
-        for _ in self._block.check_deferred():
+        for _ in self._block.constraints.check():
             yield TICK
 
     # ── plans in a task ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -285,7 +285,7 @@ class Runner:
 
     def start(self, planned: PlannedStatement, parameters: Sequence[Any]) -> ExecutionState:
         """Return a new execution state for `planned.steps`. Raise 25006 if it writes in a read-only transaction."""
-        if self._block.refuses_ddl and (draft := self._block.draft) is not None:
+        if self._block.statement.refuses_ddl and (draft := self._block.draft) is not None:
             _require_whole_partitions(planned, draft)
         self.transaction_for(planned)
         return self.execution(parameters)
@@ -311,7 +311,7 @@ class Runner:
         limits = self._limits
         limits.refresh()
         block = self._block
-        modes = block.constraints_deferred
+        modes = block.constraints.modes
         if NO_ACTION in modes and self._context.is_acting:  # The client may not switch off what a definer relies on.
             modes = {oid: is_deferred for oid, is_deferred in modes.items() if oid != NO_ACTION}
         return ExecutionState(
@@ -321,7 +321,7 @@ class Runner:
             work_bytes_max=limits.work_bytes_max,
             hash_bytes_max=limits.hash_bytes_max,
             files=limits.files,
-            deferred=block.deferred,
+            deferred=block.constraints.pending,
             constraints_deferred=modes,
         )
 
@@ -335,8 +335,8 @@ class Runner:
         state.reader = None  # it would keep an earlier transaction's writes alive
         state.parameters = parameters
         state.processed = 0
-        state.deferred = block.deferred
-        state.constraints_deferred = block.constraints_deferred
+        state.deferred = block.constraints.pending
+        state.constraints_deferred = block.constraints.modes
         return state
 
     def run_inline(self, planned: PlannedStatement, parameters: Sequence[Any]) -> Any:
@@ -349,12 +349,12 @@ class Runner:
             MustWait, WouldBlock, LockConflict, Offloaded: The statement must continue in a task.
         """
         block = self._block
-        if not planned.has_side_effects and block.transaction is None and block.status == "I":
+        if not planned.has_side_effects and block.transaction is None and not block.state.in_block:
             return planned.compiled.run_inline(self.prepare(block.reader(), parameters))
         transaction = block.next_statement()
         state = self.prepare(transaction, parameters)
         if planned.has_side_effects:
-            block.begin_statement()
+            block.statement.begin()
             return self.write_inline(planned, state)
         if not transaction.is_read_committed:
             transaction.depend(planned.relations)
@@ -363,7 +363,7 @@ class Runner:
     def write_inline(self, planned: PlannedStatement, state: ExecutionState) -> Any:
         """Run a plan of small, fixed cost that writes, locks rows or uses sequences in one call; return its rows.
 
-        The caller must have called `begin_statement`. This method can be offloaded from its first instruction, and a
+        The caller must have called `statement.begin`. This method can be offloaded from its first instruction, and a
         mark that only the worker has would make a retry in the node undo the previous statement too.
 
         Raises:
@@ -414,7 +414,7 @@ class Runner:
     def write_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
         """Run a statement that writes or locks few rows in one call, with a CPU time limit; return its rows.
 
-        As for `write_inline`, the caller must have called `begin_statement`.
+        As for `write_inline`, the caller must have called `statement.begin`.
 
         Raises:
             TimeSliceExceeded: The statement ran too long or must wait for a lock. It has been undone, except for its
@@ -433,7 +433,7 @@ class Runner:
         except (LockConflict, TimeSliceExceeded):
             if self.session.replies.worker_side is not None:
                 raise
-            self._block.undo_statement()
+            self._block.statement.undo()
         meter.read, meter.written = read, written  # the general path repeats this attempt before it waits
         raise TimeSliceExceeded
 

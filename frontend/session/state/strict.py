@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.session.state.client import clients_of
 from frontend.sql.dsql import rules, transaction
 from storage.catalog.objects import DATABASE_OID
 
@@ -26,9 +27,9 @@ def restrict(client: Client) -> None:
 
 def _end_if_old(client: Client, deadline: float) -> None:
     connection, block = client.connection, client.block
-    if client not in client.gateway.sessions:
+    if client not in clients_of(client.gateway):
         return
-    if transaction.clock() > deadline and connection.idle and not block.in_block and block.transaction is None:
+    if transaction.clock() > deadline and connection.idle and not block.state.in_block and block.transaction is None:
         connection.terminate(_fatal(rules.CONNECTION_SECONDS.error()))
     else:
         connection.loop.call_later(CHECK_SECONDS, _end_if_old, client, deadline)

@@ -130,7 +130,7 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
     state = (
         "active"
         if busy
-        else {"I": "idle", "T": "idle in transaction"}.get(client.block.status, "idle in transaction (aborted)")
+        else {"I": "idle", "T": "idle in transaction"}.get(client.block.state.status, "idle in transaction (aborted)")
     )
     return SessionRow(
         startup.process_id,
@@ -140,7 +140,7 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         startup.client_address,
         startup.client_port,
         client.started_us,
-        client.context.transaction_timestamp if client.block.in_block else None,
+        client.context.transaction_timestamp if client.block.state.in_block else None,
         client.state_changed_us,
         client.state_changed_us,
         state,

@@ -45,6 +45,7 @@ from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan
 from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.messages import emit_message, queue_notification
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from journal.log.lookup import author_of, positions_between, some_records
@@ -173,7 +174,7 @@ class SessionInformation:
         client = self._client
         transaction = client.block.current()
         if transaction.serializable:
-            transaction.ranges.append(ALL_TABLES)
+            transaction.reads.ranges.append(ALL_TABLES)
         first, last = self.journal_span(wanted, transaction.snapshot)
         history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
@@ -191,7 +192,7 @@ class SessionInformation:
 
     def suspends_referential_actions(self) -> bool:
         """Check whether SET CONSTRAINTS ALL DEFERRED NO ACTION is in effect."""
-        return NO_ACTION in self._client.block.constraints_deferred
+        return NO_ACTION in self._client.block.constraints.modes
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Return the rows of sys.conflicts, in batches."""
@@ -271,12 +272,12 @@ class SessionInformation:
                 hint="Grant the role INSERT, UPDATE or DELETE on a table, or the REPLICATION attribute.",
             )
         if is_transactional:
-            if client.block.as_of is not None:
+            if client.block.modes.as_of is not None:
                 raise SqlError(
                     "25006",
                     "cannot execute pg_logical_emit_message() in a transaction that reads a historical snapshot",
                 )
-            client.block.current().emit_message(self._message(prefix, content))
+            emit_message(client.block.current(), self._message(prefix, content))
         elif (worker_side := client.replies.worker_side) is not None:
             worker_side.ask("wait", "emit_message", False, prefix, content)
         else:
@@ -291,10 +292,10 @@ class SessionInformation:
         client = self._client
         gateway = client.gateway
         transaction = Transaction(gateway.view.store, gateway.view.snapshot, gateway.next_transaction_id)
-        transaction.emit_message(self._message(prefix, content))
+        emit_message(transaction, self._message(prefix, content))
         gateway.propose(
             transaction,
-            *client.block.commit_metadata(),
+            *client.block.commit.metadata(),
             lambda verdict: done(verdict if verdict.committed else refusal(verdict)),
         )
 
@@ -311,10 +312,11 @@ class SessionInformation:
         if len(payload.encode()) >= PAYLOAD_BYTES_MAX:
             raise SqlError("22023", "payload string too long")
         client = self._client
-        if client.block.as_of is not None:
+        if client.block.modes.as_of is not None:
             raise SqlError("25006", "cannot execute NOTIFY in a transaction that reads a historical snapshot")
-        client.block.current().notify(
-            StoredNotification(channel, payload, client.connection.startup.process_id, client.login.database)
+        queue_notification(
+            client.block.current(),
+            StoredNotification(channel, payload, client.connection.startup.process_id, client.login.database),
         )
 
     def channels(self) -> list[str]:
@@ -652,7 +654,7 @@ class SessionInformation:
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         """Return the sequence's (last_value, is_called) as known on this node."""
-        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
+        if is_temporary(sequence.oid) or self._client.block.modes.is_rollback_only:
             if (worker_side := self._client.replies.worker_side) is not None:
                 position: tuple[int, bool] = worker_side.ask("system", "sequence_position", sequence)
                 return position
@@ -661,7 +663,7 @@ class SessionInformation:
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
         """Return the last value that any session may have received, or None if the sequence is unused."""
-        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
+        if is_temporary(sequence.oid) or self._client.block.modes.is_rollback_only:
             last, is_called = self.sequence_position(sequence)
             return last if is_called else None
         return self._client.gateway.sequences.last_value(sequence)

@@ -35,8 +35,10 @@ from frontend.stream.webhooks import (
     failures_prefix,
     new_secret,
 )
+from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict
-from frontend.transaction.transaction import DELETE, INSERT, UNCHECKED, UPDATE, Transaction
+from frontend.transaction.transaction import Transaction
+from frontend.transaction.write_buffer import DELETE, INSERT, UNCHECKED, UPDATE
 from storage.catalog.objects import Table
 from storage.encoding import keys
 
@@ -68,7 +70,7 @@ def change(client: Client, function: str, lsn: int, name: str, *arguments: str |
     transaction.results_sent = True  # a SELECT sends its rows as it goes, so it must not be retried
     try:
         transaction.put(guard_key(name), b"", DELETE)
-        transaction.confirm_locks()
+        confirm_locks(transaction)
         result = _FUNCTIONS[function](client, transaction, lsn, name, *arguments)
     except LockConflict:
         hint = "Try again when that transaction has ended."
@@ -99,7 +101,7 @@ def _create(
         raise duplicate_slot_error(name)
     replaces = key in transaction.writes  # this transaction has dropped a webhook of the same name
     if not replaces:
-        written = transaction.written_keys(slot_key(""), keys.successor(slot_key("")))
+        written = transaction.buffer.written_keys(slot_key(""), keys.successor(slot_key("")))
         client.gateway.slots.require_new(name, sum(_is_created_by(transaction, each) for each in written))
     slot = Slot(
         name,

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.sql.compiler import foreign_keys
 from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
 from frontend.sql.executor.key_types import is_key_compatible
-from frontend.transaction.transaction import KEY_SHARE
-from frontend.transaction.write_only_buffer import make_readable
+from frontend.transaction.transaction import KEY_SHARE, make_readable
 from frontend.types import oids
 from storage.catalog.objects import Constraint, Table
 from storage.optimizations import ENABLED

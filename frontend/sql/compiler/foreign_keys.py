@@ -37,6 +37,7 @@ from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.value_identity import identity
+from frontend.transaction.lock_requests import blocking_lock_for
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
@@ -792,7 +793,7 @@ def _check_parent_side(transaction: Transaction, context: Context, check: Pendin
         if row is None:
             yield EMPTY
             continue
-        busy = transaction.blocking_lock_for(row[0])
+        busy = blocking_lock_for(transaction, row[0])
         if busy is not None:
             raise busy
         error = SqlError(

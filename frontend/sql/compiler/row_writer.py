@@ -49,7 +49,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.transaction import locks
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
-from frontend.transaction.transaction import (
+from frontend.transaction.write_buffer import (
     DELETE,
     ENTRY_DELETE,
     ENTRY_PUT,
@@ -800,7 +800,7 @@ class _WriterSource:
             return
         encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
-        function.line("writes = transaction.writes; entries = {}; skipped = 0")
+        function.line("writes = transaction.buffer.writes; entries = {}; skipped = 0")
 
         def is_taken(key: str, index_id: int) -> str:
             check = self.module.fresh("check")
@@ -1057,7 +1057,7 @@ class _DuplicateCheck:
     def finds(self, key: bytes) -> bool:
         """Check whether the transaction sees `key`. Raises KeyIsBusy if another transaction is writing it."""
         transaction = self._transaction
-        if self._scans_left and key < self.free and key not in transaction.writes:
+        if self._scans_left and key < self.free and key not in transaction.buffer.writes:
             # The scan is not added to the serializable read set, because COMMIT checks the inserted keys themselves.
             low = key if self._prefetch is None or self.free == self._end else key[:PREFIX_LENGTH]
             scan = transaction.store.scan(low, self.free, transaction.snapshot)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.sql.ddl import alter_columns, inherited, names, partition_keys, triggers
-from frontend.transaction.write_only_buffer import make_readable
+from frontend.transaction.transaction import make_readable
 from storage.catalog.objects import Column, Constraint, Table
 from storage.catalog.partitions import partitions_of, references_to, subtree
 

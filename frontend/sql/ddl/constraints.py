@@ -19,7 +19,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.deparse.stored_text import comparable
-from frontend.transaction.write_only_buffer import make_readable
+from frontend.transaction.transaction import make_readable
 from storage.catalog.objects import (
     Column,
     Constraint,

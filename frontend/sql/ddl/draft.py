@@ -50,16 +50,8 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl.format_gate import require_readable
 from frontend.transaction.temporary import own_versions
-from frontend.transaction.transaction import (
-    DELETE,
-    INSERT,
-    KEY_SHARE,
-    KEY_UPDATE,
-    UNIQUE_DELETE,
-    UNIQUE_PUT,
-    UPDATE,
-    Transaction,
-)
+from frontend.transaction.transaction import KEY_SHARE, Transaction
+from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE, UNIQUE_DELETE, UNIQUE_PUT, UPDATE
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -567,7 +559,7 @@ class CatalogDraft:
     def restore(self, mark: DraftMark) -> None:
         """Undo the in-memory catalog changes made since `mark` was taken.
 
-        The session must also call `Transaction.rollback_to`, which undoes the catalog rows.
+        The session must also call `WriteBuffer.rollback_to`, which undoes the catalog rows.
         """
         self.catalog = mark.catalog
         del self.new_oids[mark.new_oid_count :]

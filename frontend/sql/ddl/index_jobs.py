@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.sql.ddl import names
-from frontend.transaction.transaction import DELETE, INSERT, KEY_UPDATE
+from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE
 from storage.mvcc.index_jobs import Job, encode_job, job_key
 
 if TYPE_CHECKING:

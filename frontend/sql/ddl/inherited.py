@@ -15,7 +15,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl import constraints, expressions, indexes, names, table_rewrite
 from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
-from frontend.transaction.write_only_buffer import make_readable
+from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Relation, Table
 from storage.catalog.partitions import column_numbers, partitions_of

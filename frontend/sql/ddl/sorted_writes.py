@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 from frontend.transaction.limits import disk_errors, transaction_too_large
 from frontend.transaction.meter import metered_bytes
-from frontend.transaction.write_only_buffer import put_packed, put_write_only
 from journal.adjudication.adjudicator import relations_of
 from journal.event import Write, decode_writes, encode_writes
 from journal.proposals.large_transaction import PackedWrites
@@ -71,10 +70,10 @@ class SortedWrites:
         pending_bytes = self._bytes - self._bytes_in_runs
         if len(self._pending) < external_sort.RUN_LENGTH and pending_bytes < external_sort.RUN_BYTES:
             return
-        transaction, overflow = self._transaction, self._transaction.overflow
-        limit = transaction.bytes_max if overflow is None else overflow.bytes_max
-        if transaction.bytes + self._bytes > limit:
-            raise transaction_too_large(transaction.bytes + self._bytes, limit)
+        transaction, overflow = self._transaction, self._transaction.buffer.overflow
+        limit = transaction.buffer.bytes_max if overflow is None else overflow.bytes_max
+        if transaction.buffer.bytes + self._bytes > limit:
+            raise transaction_too_large(transaction.buffer.bytes + self._bytes, limit)
         self._end_run()
         if self._sort.is_full and overflow is not None:
             with disk_errors():
@@ -99,7 +98,7 @@ class SortedWrites:
         is_small = not self._bytes_in_runs  # The writes may then fit into the proposal itself.
         self._end_run()
         transaction, last = self._transaction, b""
-        may_pack = self._is_unread and not is_small and transaction.write_only is not None
+        may_pack = self._is_unread and not is_small and transaction.buffer.write_only is not None
         with disk_errors():
             if may_pack and self._sort.is_ascending:
                 for packed, (chunk, size, metered) in zip(self._sort.blocks(), self._chunks, strict=True):
@@ -115,12 +114,12 @@ class SortedWrites:
                 if may_pack and writes:
                     sizes = _sizes_of(writes)
                     self._put_packed(_chunk_of(writes, encode_writes(writes)), sum(sizes), metered_bytes(sizes))
-                elif not (self._is_unread and put_write_only(transaction, writes)):
+                elif not (self._is_unread and transaction.buffer.put_write_only(transaction.meter, writes)):
                     self._put_readable(writes)
                 yield
 
     def _put_packed(self, chunk: PackedWrites, size: int, metered: int) -> None:
-        if not put_packed(self._transaction, chunk, size, metered):
+        if not self._transaction.buffer.put_packed(self._transaction.meter, chunk, size, metered):
             self._put_readable(decode_writes(chunk.packed))
 
     def _put_readable(self, writes: list[Write]) -> None:

@@ -1,7 +1,7 @@
 """DDL operations on rows: building indexes, validating constraints and rewriting tables.
 
 Each operation scans the table in time slices, as the transaction sees it, including its own uncommitted rows. The
-scanned key range is added to the ranges that COMMIT checks (`Transaction.ranges`); otherwise a row that another
+scanned key range is added to the ranges that COMMIT checks (`ReadSet.ranges`); otherwise a row that another
 transaction commits after the snapshot would be missed. Such a commit makes the DDL transaction fail with 40001, and
 neither transaction waits. In the opposite order, a transaction that was planned against the old table definition
 depends on its version and fails with OC001. A new foreign key also locks the rows that it references.
@@ -30,8 +30,8 @@ from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
-from frontend.transaction.transaction import ENTRY_PUT, KEY_SHARE, MOVED
-from frontend.transaction.write_only_buffer import make_readable
+from frontend.transaction.transaction import KEY_SHARE, make_readable
+from frontend.transaction.write_buffer import ENTRY_PUT, MOVED
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
 from storage.catalog.partitions import leaves
@@ -105,7 +105,7 @@ def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tup
     """Yield all rows of the table in chunks of (key, encoded row). Concurrent writes conflict at COMMIT."""
     transaction = environment.transaction
     names.require_unused(environment, table, "rebuild or validate")
-    assert not transaction.write_only, "a write-only statement tried to read its own writes"
+    assert not transaction.buffer.write_only, "a write-only statement tried to read its own writes"
     scan = transaction.scan(*_exclude_writes(transaction, table))
     while not scan.done:
         yield scan.fetch(CHUNK_ROWS)
@@ -115,8 +115,8 @@ def _exclude_writes(transaction: Transaction, table: Table) -> tuple[bytes, byte
     """Make COMMIT fail if the table has been written since the snapshot, and return the key range of its rows."""
     low = keys.prefix(table.storage, 0)
     rows = low, keys.successor(low)
-    if rows not in transaction.ranges:
-        transaction.ranges.append(rows)
+    if rows not in transaction.reads.ranges:
+        transaction.reads.ranges.append(rows)
     return rows
 
 

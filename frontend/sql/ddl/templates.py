@@ -22,7 +22,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl.sequence_allocator import state_row
 from frontend.sql.deparse.stored_text import shown
 from frontend.sql.planner.statistics import statistics_key
-from frontend.transaction.transaction import ENTRY_PUT, INSERT
+from frontend.transaction.write_buffer import ENTRY_PUT, INSERT
 from frontend.types import oids
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog

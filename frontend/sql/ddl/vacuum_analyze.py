@@ -178,12 +178,12 @@ def _skip(environment: DdlEnvironment, name: str, tag: str) -> None:
 def _analyze(environment: DdlEnvironment, table: Table) -> Work:
     transaction = environment.transaction
     low = keys.prefix(table.storage, 0)
-    ranges = len(transaction.ranges)
+    ranges = len(transaction.reads.ranges)
     sample = None
     if not transaction.may_have_written(low, keys.successor(low)):
         sample = transaction.store.sample(table.storage, transaction.snapshot, REMOTE_SAMPLE_ROWS)
     scan = sample or transaction.scan(low, keys.successor(low))
-    del transaction.ranges[ranges:]  # Statistics are approximate, so the scan need not be serializable.
+    del transaction.reads.ranges[ranges:]  # Statistics are approximate, so the scan need not be serializable.
     sampler = Sampler(table, environment.draft.catalog)
     while not scan.done:
         sampler.take(scan.fetch(CHUNK_ROWS))

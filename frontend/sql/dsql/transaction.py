@@ -11,7 +11,8 @@ from time import monotonic
 
 from frontend.sql.binder.types import Types
 from frontend.sql.dsql import rules
-from frontend.transaction.transaction import UNIQUE_PUT, Transaction, Write
+from frontend.transaction.transaction import Transaction
+from frontend.transaction.write_buffer import UNIQUE_PUT, Write
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table
 from storage.encoding.keys import PREFIX_LENGTH, prefix
@@ -95,7 +96,7 @@ class StrictTransaction(Transaction):
 
     def check_commit(self) -> None:
         self._check_age()
-        size = self.bytes + rules.WRITE_OVERHEAD_BYTES * len(self.writes)
+        size = self.buffer.bytes + rules.WRITE_OVERHEAD_BYTES * len(self.writes)
         if size > rules.TRANSACTION_BYTES.maximum and not self.has_ddl:
             raise rules.TRANSACTION_BYTES.error(detail=f"Current transaction size {size / rules.MIB:.2f}mb > 10mb")
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.transaction.transaction import ENTRY_DELETE, ENTRY_PUT, UNIQUE_DELETE
+from frontend.transaction.write_buffer import ENTRY_DELETE, ENTRY_PUT, UNIQUE_DELETE
 from storage.encoding.keys import PREFIX_LENGTH, prefix
 
 if TYPE_CHECKING:

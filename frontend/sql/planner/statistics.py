@@ -18,7 +18,7 @@ import msgspec
 from frontend.evaluation.system_information import TableActivity
 from frontend.sql.planner.auto_statistics import AutoAnalysis, AutoStatistics
 from frontend.sql.planner.sampling import Analysis, IndexedExpression, KnownColumn
-from frontend.transaction.transaction import UNCHECKED
+from frontend.transaction.write_buffer import UNCHECKED
 from storage.catalog.objects import STATISTICS_STORAGE_ID, is_temporary
 from storage.encoding.keys import prefix
 from storage.encoding.rows import encode_row, row_decoder

@@ -546,7 +546,7 @@ def test_work_is_not_offloaded_while_it_waits(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(offloadable, "WORK_SECONDS_MAX", -1.0)
     session = Mock()
     session.workers.always = session.block.transaction.stays_in_node = False
-    session.block.transaction.writes = {}
+    session.block.transaction.buffer.writes = {}
     session.workers.fork.return_value.follow.return_value = iter(["from the copy"])
     signals = [Sleep(1.0), Sleep(1.0), TICK, TICK]
     assert list(offloadable.run_offloadable(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]
@@ -562,7 +562,7 @@ def test_work_is_measured_in_cpu_time() -> None:
 
     session = Mock()
     session.workers.always = session.block.transaction.stays_in_node = False
-    session.block.transaction.writes = {}
+    session.block.transaction.buffer.writes = {}
     assert list(offloadable.run_offloadable(session, work())) == [TICK] * 3
     session.workers.fork.assert_not_called()
 

@@ -30,6 +30,7 @@ from hypothesis import strategies as st
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone, LocalReads
 from frontend.session.state import as_of
+from frontend.session.state.block_state import IDLE
 from frontend.settings.profiles import PROFILES
 from frontend.sql.parser import ast
 from storage.maintenance import COLLECT_SECONDS
@@ -686,12 +687,12 @@ class FakeAsOfContext(FakeContext):
         self.entered: list[int] = []
         self.block = SimpleNamespace(
             transaction=None,
-            in_block=False,
-            as_of=None,
+            state=IDLE,
+            modes=SimpleNamespace(as_of=None),
             is_used=False,
             savepoints=[],
-            has_unstarted_plan=lambda: False,
-            is_nested=False,
+            session=SimpleNamespace(portals=SimpleNamespace(has_unstarted_plan=lambda: False)),
+            statement=SimpleNamespace(is_nested=False),
             begin_at_snapshot=lambda snapshot, is_historical: self.entered.append(snapshot),
         )
         super().__init__()

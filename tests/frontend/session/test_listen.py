@@ -18,7 +18,9 @@ import pytest
 from frontend.errors import SqlError
 from frontend.gateway.notifications import Notification, Notifications
 from frontend.session.state import listen
+from frontend.session.state.block_state import IDLE
 from frontend.session.state.listen import SessionInbox
+from frontend.session.state.participants import Participants
 from storage.catalog.objects import DATABASE_OID
 
 
@@ -57,7 +59,9 @@ def connection() -> Connection:
 
 @pytest.fixture
 def listening(connection: Connection) -> SessionInbox:
-    block: Any = SimpleNamespace(status="I", transaction=None, enlist_participants=lambda: None)
+    block: Any = SimpleNamespace(
+        state=IDLE, participants=Participants(), transaction=None, enlist_participants=lambda: None
+    )
     notifications = Notifications(SimpleNamespace(observers=()))  # type: ignore[arg-type]
     made = SessionInbox(notifications, DATABASE_OID, connection, block)  # type: ignore[arg-type]
     made.change("x", listens=True)

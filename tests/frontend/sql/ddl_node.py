@@ -44,6 +44,7 @@ from frontend.sql.planner.optimizer import plan as plan_statement
 from frontend.sql.planner.statistics import Statistics
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.proposals import build_proposal
 from frontend.transaction.transaction import Transaction
 from frontend.types.registry import text_encoder
 from journal.adjudication.adjudicator import Adjudicator
@@ -241,7 +242,7 @@ class TestSession:
         self.in_block = False
         if transaction is None or not transaction.must_propose:
             return
-        verdict = self.node.decide(transaction.proposal(NO_PROVENANCE))
+        verdict = self.node.decide(build_proposal(transaction, NO_PROVENANCE))
         if verdict.outcome in (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT):
             raise SqlError("40001", verdict.outcome.name)
         if verdict.outcome is not Outcome.COMMITTED:
@@ -253,11 +254,11 @@ class TestSession:
         self.in_block = False
 
     def savepoint(self, name: str) -> None:
-        self.marks.append((self.transaction.mark(), self.draft.mark()))
+        self.marks.append((self.transaction.buffer.mark(), self.draft.mark()))
 
     def rollback_to(self, name: str) -> None:
         writes, draft = self.marks[-1]
-        self.transaction.rollback_to(writes)
+        self.transaction.buffer.rollback_to(writes)
         self.draft.restore(draft)
 
     def wait_for_wake(self, seconds: float) -> None:

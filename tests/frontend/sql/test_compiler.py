@@ -19,7 +19,7 @@ from frontend.sql.compiler import codegen
 from frontend.sql.compiler.foreign_keys import CHUNK, check_deferred
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.executor.state import ExecutionState, Sleep
-from frontend.transaction.transaction import (
+from frontend.transaction.write_buffer import (
     DELETE,
     ENTRY_DELETE,
     ENTRY_PUT,

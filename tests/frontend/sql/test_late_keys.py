@@ -140,7 +140,7 @@ def test_a_serializable_transaction_does_not_read_where_a_wrong_hint_points(monk
     session.begin()
     session.transaction.serializable = True
     assert session.execute("select note from t where id = 5") == []
-    read = [key for key in session.transaction.reads if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)]
+    read = [key for key in session.transaction.reads.keys if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)]
     assert [key[4:6] != bytes(2) for key in read] == [True], "the index's entry, and no row"
 
 

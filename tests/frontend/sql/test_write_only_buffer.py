@@ -25,6 +25,7 @@ from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
 from frontend.transaction import write_only_buffer
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.meter import Meter
+from frontend.transaction.proposals import build_chunks
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from journal.event import Write, WriteKind, decode_writes
 from journal.proposals.large_transaction import pack
@@ -66,17 +67,19 @@ def written(
     session = TestSession(node)
     session.begin()
     transaction = session.transaction
-    transaction.write_only = WriteOnlyBuffer() if is_unread else None
+    transaction.buffer.write_only = WriteOnlyBuffer() if is_unread else None
     if overflow is not None:
-        transaction.overflow, transaction.bytes_max = overflow, overflow.memory_bytes_max
+        transaction.buffer.overflow, transaction.buffer.bytes_max = overflow, overflow.memory_bytes_max
     try:
         session.execute(sql)
-        assert (transaction.write_only is not None and len(transaction.write_only.chunks) >= 5) == is_unread
+        assert (
+            transaction.buffer.write_only is not None and len(transaction.buffer.write_only.chunks) >= 5
+        ) == is_unread
         if is_unread and overflow is not None:
-            assert transaction.write_only is not None
-            assert transaction.write_only.is_in_file
+            assert transaction.buffer.write_only is not None
+            assert transaction.buffer.write_only.is_in_file
         found: list[Write] = []
-        for chunk in transaction.chunks(1000, 100):
+        for chunk in build_chunks(transaction, 1000, 100):
             found += chunk if isinstance(chunk, list) else decode_writes(chunk.packed)
     finally:
         session.rollback()
@@ -142,8 +145,8 @@ def test_sort_gives_ascending_keys_and_finds_any_duplicate(
     session.begin()
     transaction = session.transaction
     transaction.meter = Meter()
-    transaction.write_only = None if way == "readable" else WriteOnlyBuffer()
-    transaction.overflow = None if way == "unread, no disk" else overflow
+    transaction.buffer.write_only = None if way == "readable" else WriteOnlyBuffer()
+    transaction.buffer.overflow = None if way == "unread, no disk" else overflow
     with closing(SortedWrites(transaction, is_unread=True)) as sorter:
         for start in range(0, len(writes), 7):
             [*sorter.add(writes[start : start + 7])]
@@ -153,10 +156,10 @@ def test_sort_gives_ascending_keys_and_finds_any_duplicate(
             assert writes.count(raised.value.write) == 2
             return
         [*sorter.write()]
-    chunks = [*transaction.chunks(1000, 100)]
+    chunks = [*build_chunks(transaction, 1000, 100)]
     found = [write for chunk in chunks for write in (chunk if isinstance(chunk, list) else decode_writes(chunk.packed))]
     assert found == sorted(writes)
-    assert transaction.bytes == sum([len(key + value) for key, value, _ in writes])
+    assert transaction.buffer.bytes == sum([len(key + value) for key, value, _ in writes])
     assert transaction.meter.written == count * ACCESS_BYTES_MIN
 
 
@@ -164,7 +167,7 @@ def test_sort_gives_ascending_keys_and_finds_any_duplicate(
 def test_all_entries_count_toward_a_bulk_transaction_but_only_unique_ones_lock(node: Node, sql: str) -> None:
     session = TestSession(node)
     session.begin()
-    buffer = session.transaction.write_only = WriteOnlyBuffer()
+    buffer = session.transaction.buffer.write_only = WriteOnlyBuffer()
     session.execute(sql)
     chunks = [*buffer.all_chunks()]
     session.rollback()

@@ -24,19 +24,12 @@ from rocksdict import Options, Rdict
 
 from frontend.errors import SqlError
 from frontend.session.state.lock_release import LOCKS_PER_ITERATION, IncrementalRelease, release_locks
+from frontend.transaction.lock_requests import lock_for_commit
 from frontend.transaction.locks import LockTable
-from frontend.transaction.transaction import (
-    DELETE,
-    EXCLUSIVE,
-    INSERT,
-    KEY_SHARE,
-    KEY_UPDATE,
-    UNIQUE_DELETE,
-    UNIQUE_PUT,
-    UPDATE,
-    Transaction,
-)
+from frontend.transaction.proposals import build_chunks, build_proposal
+from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE, Transaction
 from frontend.transaction.visibility import StatementView
+from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE, UNIQUE_DELETE, UNIQUE_PUT, UPDATE
 from storage.fork_pin import ForkPin
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.mvcc.store import VersionedStore
@@ -129,11 +122,11 @@ def test_an_identical_write_outdates_a_view_until_it_is_undone(
     view = transaction.view()
     marks = []
     for _ in range(2):
-        marks.append(transaction.mark())
+        marks.append(transaction.buffer.mark())
         transaction.put(b"k02", b"same", UPDATE)
     for mark in reversed(marks):
         assert view.is_outdated(b"k02")
-        transaction.rollback_to(mark)
+        transaction.buffer.rollback_to(mark)
     assert not view.is_outdated(b"k02")
 
 
@@ -143,15 +136,15 @@ def test_rollback_removes_rows_inserted_and_deleted_since_the_savepoint(
 ) -> None:
     transaction = large(store, directory, 0)
     transaction.put(b"k03", b"kept", INSERT)
-    mark = transaction.mark()
+    mark = transaction.buffer.mark()
     transaction.put_new({b"k01": (b"x", INSERT), b"k05": (b"x", INSERT)})
     if in_a_copy:
-        assert transaction.overflow is not None
+        assert transaction.buffer.overflow is not None
         assert isinstance(transaction.writes, SpilledWrites)
-        transaction.overflow._process = 0
+        transaction.buffer.overflow._process = 0
         transaction.writes.become_worker()
     transaction.put(b"k01", b"", DELETE)
-    transaction.rollback_to(mark)
+    transaction.buffer.rollback_to(mark)
     assert [transaction.get(key) for key in (b"k01", b"k03", b"k05")] == [None, b"kept", None]
     # The worker reports both keys to the node.
     assert not in_a_copy or {b"k01", b"k05"} <= in_memory(transaction.writes).keys()
@@ -168,8 +161,8 @@ def test_random_histories_that_continue_in_a_forked_worker(
 ) -> None:
     transaction, model = large(store, directory, 30), Model()
     run(transaction, model, before)
-    assert transaction.overflow is not None
-    transaction.overflow._process = 0  # Pretend that the spill files belong to another process.
+    assert transaction.buffer.overflow is not None
+    transaction.buffer.overflow._process = 0  # Pretend that the spill files belong to another process.
     if isinstance(transaction.writes, SpilledWrites):
         transaction.writes.become_worker()
     run(transaction, model, inside)
@@ -180,11 +173,11 @@ def test_random_histories_that_continue_in_a_forked_worker(
 def test_fork_preparation_creates_iterators_for_open_files_only(store: VersionedStore, directory: Path) -> None:
     transaction = large(store, directory, 0)
     transaction.put(b"k03", b"", INSERT)
-    assert transaction.overflow is not None
+    assert transaction.buffer.overflow is not None
     assert isinstance(transaction.writes, SpilledWrites)
-    assert [type(kept) for kept in transaction.overflow.prepare_fork()] == [SpilledWrites, ForkPin]
+    assert [type(kept) for kept in transaction.buffer.overflow.prepare_fork()] == [SpilledWrites, ForkPin]
     transaction.writes.close()
-    assert [type(kept) for kept in transaction.overflow.prepare_fork()] == [SpilledWrites]
+    assert [type(kept) for kept in transaction.buffer.overflow.prepare_fork()] == [SpilledWrites]
 
 
 def large(store: VersionedStore, directory: Path, memory_bytes_max: int) -> Transaction:
@@ -214,7 +207,7 @@ def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]])
                     del model.rows[key]
                     transaction.put(key, b"", DELETE)
             case ("savepoint", str(name)):
-                model.marks.append((name, dict(model.rows), transaction.mark(), [*model.views]))
+                model.marks.append((name, dict(model.rows), transaction.buffer.mark(), [*model.views]))
             case ("release" | "rollback" as what, str(name)):
                 place = model.find(name)
                 if place is None:
@@ -226,12 +219,12 @@ def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]])
                     model.views = [each for each in model.views if any(each is old for old in views)]
                     steps = 1
                     # Undo in steps, as ROLLBACK TO does after many writes.
-                    while not transaction.rollback_to(mark, 1 + len(rows) % 3):
+                    while not transaction.buffer.rollback_to(mark, 1 + len(rows) % 3):
                         steps += 1
                         assert steps < 1000
                 del model.marks[place + (what == "rollback") :]
                 if not model.marks:
-                    transaction.keep_no_undo()
+                    transaction.buffer.keep_no_undo()
             case ("scan", bytes(low), bytes(high), bool(reverse), int(chunk)):
                 expected = sorted(((k, v) for k, v in model.rows.items() if low <= k < high), reverse=reverse)
                 assert list(drain(transaction.scan(low, high, reverse=reverse), chunk)) == expected
@@ -303,12 +296,12 @@ def test_composed_kinds(store: VersionedStore, kinds: tuple[int, ...], kept: int
 def test_locks_only_grow_and_obey_savepoints(store: VersionedStore) -> None:
     transaction = begin(store)
     transaction.lock(b"a", KEY_SHARE)
-    mark = transaction.mark()
+    mark = transaction.buffer.mark()
     transaction.lock(b"a", EXCLUSIVE)
     transaction.lock(b"a", KEY_SHARE)
     transaction.lock(b"b", KEY_SHARE)
     assert transaction.locks == {b"a": EXCLUSIVE, b"b": KEY_SHARE}
-    transaction.rollback_to(mark)
+    transaction.buffer.rollback_to(mark)
     assert transaction.locks == {b"a": KEY_SHARE}
     assert transaction.must_propose
 
@@ -318,10 +311,10 @@ def test_bulk_writes_obey_savepoints_and_scans(store: VersionedStore) -> None:
     assert len(list(drain(transaction.scan(b"k00", b"k99")))) == len(STORED)
     transaction.put(b"k01", b"x", INSERT)
     list(drain(transaction.scan(b"k00", b"k99")))
-    mark = transaction.mark()
+    mark = transaction.buffer.mark()
     transaction.put_new({b"k03": (b"y", INSERT), b"k05": (b"z", INSERT)})
     assert len(list(drain(transaction.scan(b"k00", b"k99")))) == len(STORED) + 3
-    transaction.rollback_to(mark)
+    transaction.buffer.rollback_to(mark)
     assert len(list(drain(transaction.scan(b"k00", b"k99")))) == len(STORED) + 1
 
 
@@ -344,7 +337,7 @@ def test_proposal_contents(store: VersionedStore) -> None:
     transaction.lock(b"k02", KEY_SHARE)
     transaction.depend(((7, 3), (8, 1)))
     transaction.depend(((7, 4),))  # The version that was used first is kept.
-    proposal = transaction.proposal((1, "u", "a"))
+    proposal = build_proposal(transaction, (1, "u", "a"))
     assert proposal.snapshot == SNAPSHOT
     assert proposal.writes == [(b"k01", b"x", INSERT)]
     assert proposal.locks == [(b"k02", KEY_SHARE)]
@@ -360,8 +353,8 @@ def test_chunks_contain_every_write_once(store: VersionedStore) -> None:
         key = b"n%03d" % number
         expected[key] = b"v" * number
         transaction.put(key, expected[key] or b"-", INSERT)
-    assert max(map(len, transaction.chunks(1 << 20, 7))) == 7
-    chunks = list(transaction.chunks(500, 1000))
+    assert max(map(len, build_chunks(transaction, 1 << 20, 7))) == 7
+    chunks = list(build_chunks(transaction, 500, 1000))
     assert len(chunks) > 5
     assert {key for chunk in chunks for key, _, _ in chunk} == set(expected)
     assert sum(map(len, chunks)) == 100
@@ -396,13 +389,13 @@ def test_work_does_not_grow_with_the_write_buffer(store: VersionedStore) -> None
     tracemalloc.start()
     try:
         for _ in range(5):
-            mark = transaction.mark()
+            mark = transaction.buffer.mark()
             view = transaction.view()
             transaction.put(b"m000001", b"", DELETE)
             transaction.put(b"m0000015", b"y", INSERT)
             assert [key for key, _ in view.scan(b"m", b"n").fetch(3)] == [b"m000000", b"m000001"]
             del view
-            transaction.rollback_to(mark)
+            transaction.buffer.rollback_to(mark)
             assert [key for key, _ in transaction.scan(b"m", b"n").fetch(3)] == [b"m000000", b"m000001", b"m000002"]
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
@@ -431,11 +424,11 @@ def test_the_locks_of_an_ended_transaction_cause_no_conflict(store: VersionedSto
         first, second = (Transaction(store, SNAPSHOT, count(1).__next__, lock_manager=locks) for _ in range(2))
         for number in range(LOCKS_PER_ITERATION + 1):
             first.put(b"n%d" % number, b"", INSERT)
-        first.lock_for_commit()
+        lock_for_commit(first)
         release_locks(first)
         assert locks.held == {b"n0": first}
         second.put(b"n0", b"", UPDATE)
-        second.lock_for_commit()
+        lock_for_commit(second)
         await asyncio.sleep(0)
         assert (locks.held, locks.ended) == ({b"n0": second}, set())
 

@@ -1,0 +1,68 @@
+"""What a `TransactionBlock` needs from its session, and what it offers to its own parts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sized
+from typing import Protocol
+
+from frontend.evaluation.context import Context
+from frontend.session.state.block_state import Event
+from frontend.sql.ddl.draft import CatalogDraft, DraftMark
+from frontend.transaction.temporary import TemporaryObjects
+from frontend.transaction.transaction import Transaction
+from journal.event import Provenance, Verdict
+from storage.catalog.catalog import Catalog
+from storage.catalog.databases import CurrentCatalog
+from storage.store import Store
+
+Restorers = dict[Hashable, Callable[[], None]]
+"""See `CurrentStatement.restorers`."""
+
+
+class TransactionContext(Context, Protocol):
+    """The session's context."""
+
+    def begin_transaction(self) -> None: ...
+    def provenance(self) -> Provenance: ...
+
+
+class OpenPortals(Protocol):
+    """The session's portals and cursors."""
+
+    @property
+    def oldest_snapshot(self) -> int | None: ...
+    def has_unstarted_plan(self) -> bool: ...
+
+
+class Owner(Protocol):
+    """The session. Its components depend on the block, so the block's constructor must not use them."""
+
+    @property
+    def context(self) -> TransactionContext: ...
+    @property
+    def portals(self) -> OpenPortals: ...
+    def transaction_ended(self, committed: bool) -> None: ...
+
+
+class Block(Protocol):
+    """The current transaction and its catalog. `TransactionBlock` documents the members."""
+
+    session: Owner
+    transaction: Transaction | None
+    draft: CatalogDraft | None
+    temporary: TemporaryObjects | None
+    newest: CurrentCatalog
+    is_used: bool
+
+    @property
+    def savepoints(self) -> Sized: ...
+    @property
+    def catalog(self) -> Catalog: ...
+    def current(self) -> Transaction: ...
+    def read_from(self, store: Store) -> None: ...
+    def advance_snapshot(self) -> None: ...
+    def reset_snapshot(self) -> None: ...
+    def predict_conflict(self) -> Verdict | None: ...
+    def restore_draft(self, mark: DraftMark | None) -> None: ...
+    def move(self, event: Event) -> None: ...
+    def end(self, committed: bool) -> None: ...

@@ -1,0 +1,237 @@
+"""COMMIT: from the last checks, through the proposal, to the verdict.
+
+COMMIT of a transaction that has written submits a proposal. The verdict arrives once the event is durable and has been
+applied to the storage view that this session reads, so a session always sees its own commits.
+
+Hot path: `start` and `_decided`. Only a callback waits for the verdict.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from random import random
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError
+from frontend.session.state.clock import postgres_now
+from frontend.settings.read_only import refused
+from frontend.settings.settings import COMMIT_FAILURE_SHARE
+from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
+from frontend.transaction.conflict_log import Conflict
+from frontend.transaction.lock_requests import lock_for_commit
+from frontend.transaction.locks import LockConflict
+from frontend.transaction.temporary import TemporaryObjects
+from frontend.transaction.transaction import Transaction
+from journal.event import NO_PROVENANCE, Outcome, Verdict
+from storage import waiting
+
+if TYPE_CHECKING:
+    from frontend.gateway.node_state import Gateway
+    from frontend.session.state.block_interfaces import Block
+    from frontend.session.state.participants import Participants
+    from frontend.session.state.transaction_modes import TransactionModes
+    from frontend.settings.settings import Settings
+    from journal.event import Provenance
+    from storage.catalog.catalog import Catalog
+
+_TRANSIENT = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD)
+
+Done = Callable[[SqlError | None], None]
+"""Callback for a decided COMMIT. It receives None if the transaction is durable and visible, or else the error."""
+
+
+class SessionCommit:
+    """Commits the transactions of one session, one at a time.
+
+    Attributes:
+        may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
+    """
+
+    __slots__ = (
+        "_block", "_done", "_failure_share", "_gateway", "_metadata", "_metadata_catalog", "_metadata_version",
+        "_modes", "_participants", "_proposed_at", "_provenance", "_settings", "may_retry",
+    )  # fmt: skip
+
+    def __init__(
+        self, block: Block, gateway: Gateway, settings: Settings, modes: TransactionModes, participants: Participants
+    ) -> None:
+        self._block = block
+        self._gateway = gateway
+        self._settings = settings
+        self._modes = modes
+        self._participants = participants
+        self.may_retry = False
+        self._done: Done | None = None
+        self._proposed_at = 0.0
+        self._provenance: Provenance = NO_PROVENANCE
+        self._metadata = b""
+        self._failure_share = 0.0
+        self._metadata_version = -1  # settings version that the three values above were read at
+        self._metadata_catalog: Catalog | None = None  # catalog that the role name was read from
+
+    def start(self, proposing: Callable[[], None], done: Done) -> bool:
+        """Commit the transaction. Deferred constraints must already have been checked.
+
+        Args:
+            proposing: Called before the proposal is sent. From then on, the journal decides the outcome.
+            done: Called with the outcome, unless this method returns True.
+
+        Returns:
+            True if there was nothing to propose and the transaction has ended; False if `done` will be called.
+
+        Raises:
+            SqlError: 40001 if this transaction is optimistic (not READ COMMITTED) and a READ COMMITTED transaction in
+                this region holds a conflicting lock, or by chance under `boreal.commit_failure_share`; 54000 at a
+                limit of the strict profile; 25006 in a rollback-only session.
+        """
+        block = self._block
+        transaction = block.transaction
+        if transaction is not None:
+            if self._modes.is_rollback_only and (transaction.must_propose or block.draft is not None):
+                raise refused("commit a change")
+            if transaction.is_strict:
+                transaction.check_commit()
+            if block.temporary is not None or block.draft is not None:
+                self._take_temporary(transaction)
+        if transaction is None or not transaction.must_propose:
+            if block.temporary is None or block.temporary.store_batch():
+                block.end(True)
+                return True
+            proposing()
+            self._done = done
+            asyncio.get_running_loop().call_soon(self._apply_temporary_rows)
+            return False
+        if self._metadata_version != self._settings.version or self._metadata_catalog is not block.newest.catalog:
+            self.metadata()
+        if self._failure_share and block.draft is None and random() < self._failure_share:
+            self.may_retry = False  # the client's retry code is under test, not the node's
+            raise SqlError(
+                "40001", OC000, detail=f"The commit failed on purpose, because {COMMIT_FAILURE_SHARE} is set."
+            )
+        must_confirm = not transaction.is_read_committed and self._lock_for_commit(transaction)
+        proposing()
+        if self._participants.are_enlisted:
+            for participant in self._participants.members:
+                participant.proposing()
+        self._done = done
+        self._proposed_at = monotonic()
+        if must_confirm:
+            self._propose_when_confirmed(transaction)
+        else:
+            self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
+        return False
+
+    def _take_temporary(self, transaction: Transaction) -> None:
+        """Move changes to temporary objects out of the transaction, because they are not journaled."""
+        block = self._block
+        catalog = block.catalog
+        if block.temporary is None:
+            if catalog.temporary_schema is None:
+                return
+            block.temporary = TemporaryObjects(self._gateway.temporary)
+            block.read_from(self._gateway.temporary)
+        block.temporary.take(transaction, catalog)
+
+    def _apply_temporary_rows(self) -> None:
+        """Apply committed temporary-table rows, one batch per event loop iteration, then end the transaction."""
+        block = self._block
+        done = self._done
+        assert done is not None
+        if block.temporary is not None and not block.temporary.store_batch():
+            asyncio.get_running_loop().call_soon(self._apply_temporary_rows)
+            return
+        block.end(True)
+        done(None)
+
+    def _lock_for_commit(self, transaction: Transaction) -> bool:
+        """Lock the rows of an optimistic transaction, and return whether another node must confirm the locks."""
+        try:
+            lock_for_commit(transaction)
+        except LockConflict as busy:
+            raise self.error_for(_verdict_of(busy)) from None
+        return transaction.lock_manager is not None and transaction.lock_manager.is_remote
+
+    def _propose_when_confirmed(self, transaction: Transaction) -> None:
+        def resume() -> None:
+            try:
+                for _ in steps:
+                    return  # until the lock manager answers
+                self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
+            except LockConflict as busy:
+                self._decided(_verdict_of(busy))
+            except SqlError as error:
+                assert self._done is not None
+                self._done(error)
+
+        assert transaction.lock_manager is not None
+        transaction.proposed = True  # the COMMIT goes on even if the client disconnects
+        steps = transaction.lock_manager.confirming(transaction, resume)
+        resume()
+
+    def metadata(self) -> tuple[Provenance, bytes]:
+        """Return the provenance and client metadata (`boreal.metadata`) for this session's proposals."""
+        self._metadata_version, self._metadata_catalog = self._settings.version, self._block.newest.catalog
+        self._provenance = self._block.session.context.provenance()
+        self._metadata = (self._settings.get("boreal.metadata") or "").encode()
+        self._failure_share = float(self._settings.get(COMMIT_FAILURE_SHARE) or 0)
+        return self._provenance, self._metadata
+
+    def _decided(self, verdict: Verdict) -> None:
+        block = self._block
+        done = self._done
+        assert done is not None
+        if verdict.outcome == 0:
+            self._gateway.commits.observe(monotonic() - self._proposed_at)
+            if block.temporary is not None:
+                self._apply_temporary_rows()
+                return
+            block.end(True)
+            done(None)
+        else:
+            transaction = block.transaction
+            self.may_retry = transaction is not None and transaction.is_read_committed and verdict.outcome in _TRANSIENT
+            waiting.start(partial(self.error_for, verdict), self._rejected)  # it may read the conflicting row
+
+    def _rejected(self, error: SqlError | None, failure: BaseException | None) -> None:
+        if failure is not None:
+            raise failure
+        assert self._done is not None
+        self._done(error)
+
+    def error_for(self, verdict: Verdict) -> SqlError:
+        """Return the client's error for a rejection, and record a conflict in the conflict log."""
+        block = self._block
+        view, gateway, catalog = self._gateway.view, self._gateway, block.newest.catalog
+        transaction = block.transaction
+        txid = transaction.assigned_id if transaction is not None else 0
+        writes = transaction.writes if transaction is not None else {}
+        lost = None
+        if verdict.outcome == Outcome.CONFLICT:
+            lost = resolve_conflict_key(verdict.key, catalog, view.store, view.snapshot, writes)
+        if verdict.outcome in (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT):
+            relation = lost.table.oid if lost is not None and lost.table is not None else verdict.relation
+            isolation = self._settings.get("transaction_isolation") or ""
+            seen = postgres_now(), view.snapshot
+            conflict = Conflict(
+                *seen, catalog.database_oid, relation, lost, isolation, txid, self._provenance, verdict.winner
+            )
+            gateway.conflicts.note(conflict, verdict.key)
+        return verdict_error(verdict, catalog, lost, block.session.context, txid)
+
+    def abandon(self) -> None:
+        """Make a pending commit end its transaction without a reply, because the client has disconnected."""
+        self._done = self._end_abandoned
+
+    def _end_abandoned(self, error: SqlError | None) -> None:
+        if error is not None:
+            self._block.end(False)
+
+
+def _verdict_of(busy: LockConflict) -> Verdict:
+    """Return the verdict that an optimistic transaction gets if it needs a lock that another transaction holds."""
+    if isinstance(busy.key, int):
+        return Verdict(Outcome.SCHEMA_CONFLICT, relation=busy.key)
+    return Verdict(Outcome.CONFLICT, key=busy.key)

@@ -1,0 +1,170 @@
+"""Savepoints, both those of the client and those of compound statements and exception handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, NamedTuple
+
+from frontend.errors import SqlError
+from frontend.transaction.write_buffer import UNDO_BATCH_SIZE
+
+if TYPE_CHECKING:
+    from frontend.session.state.block_interfaces import Block
+    from frontend.session.state.deferred_constraints import DeferredConstraints
+    from frontend.session.state.participants import Participants
+    from frontend.session.state.transaction_modes import TransactionModes
+    from frontend.settings.settings import Settings
+    from frontend.sql.ddl.draft import DraftMark
+
+INTERNAL_SAVEPOINT = " internal"
+"""The name of the savepoints of compound statements and their exception handlers, which are released in order."""
+
+
+class Savepoint(NamedTuple):
+    """The state that ROLLBACK TO restores. RELEASE also restores `read_only`.
+
+    Attributes:
+        writes, settings: Positions in the undo logs of the transaction and of the settings.
+        draft: Mark in the catalog draft, or None if the transaction had not changed the schema.
+        deferred_count: Number of deferred constraint checks.
+        lock_count: Number of locks that the transaction held.
+        participants: One mark per `Participant`.
+        ranges: Key ranges that DDL had read. None under SERIALIZABLE, where all reads count until the transaction ends.
+    """
+
+    name: str
+    writes: int
+    settings: int
+    draft: DraftMark | None
+    read_only: bool
+    constraints_deferred: dict[int | None, bool]
+    deferred_count: int
+    lock_count: int
+    participants: tuple[int, ...]
+    ranges: tuple[tuple[bytes, bytes], ...] | None
+
+
+class Savepoints:
+    """The session's only savepoint stack."""
+
+    __slots__ = ("_block", "_constraints", "_modes", "_participants", "_settings", "stack")
+
+    def __init__(
+        self,
+        block: Block,
+        settings: Settings,
+        modes: TransactionModes,
+        constraints: DeferredConstraints,
+        participants: Participants,
+    ) -> None:
+        self._block = block
+        self._settings = settings
+        self._modes = modes
+        self._constraints = constraints
+        self._participants = participants
+        self.stack: list[Savepoint] = []
+
+    def __len__(self) -> int:
+        return len(self.stack)
+
+    def create(self, name: str) -> None:
+        """Create a savepoint. Names may repeat; the newest is used. This does not take the snapshot."""
+        block = self._block
+        transaction = block.transaction
+        writes = lock_count = 0
+        if transaction is not None:
+            writes, lock_count = transaction.buffer.mark(), len(transaction.locked_keys)
+        draft = block.draft.mark() if block.draft is not None else None
+        deferred = self._constraints.modes, len(self._constraints.pending)
+        ranges = tuple(transaction.reads.ranges) if transaction is not None and not self._modes.serializable else ()
+        others = self._participants.mark(), None if self._modes.serializable else ranges
+        block.is_used = True
+        self.stack.append(
+            Savepoint(name, writes, self._settings.mark(), draft, self._modes.read_only, *deferred, lock_count, *others)
+        )
+
+    def release(self, name: str, *, ends_read_only: bool = True) -> int:
+        """Release a savepoint and all later ones; return the number left. Raise 3B001 if it does not exist."""
+        block = self._block
+        place = self._find(name)
+        savepoint = self.stack[place]
+        del self.stack[place:]
+        if not self.stack and block.transaction is not None:
+            block.transaction.buffer.keep_no_undo()
+        if ends_read_only:
+            self._modes.end_read_only(savepoint.read_only)
+        return place
+
+    def prepare_rollback_to(self, name: str) -> Iterator[None]:
+        """Undo a large number of writes incrementally, ahead of `rollback_to`, yielding between batches.
+
+        Raises:
+            SqlError: 3B001 if the savepoint does not exist.
+        """
+        writes = self.stack[self._find(name)].writes
+        transaction = self._block.transaction
+        if transaction is None:
+            return
+        while transaction.buffer.wrote_much_since(writes) and not transaction.buffer.rollback_to(
+            writes, UNDO_BATCH_SIZE
+        ):
+            yield
+
+    def rollback_to(self, name: str) -> int:
+        """Roll back to a savepoint, which remains defined, and return the number of savepoints before it.
+
+        Raises:
+            SqlError: 3B001 if the savepoint does not exist.
+        """
+        block = self._block
+        place = self._find(name)
+        savepoint = self.stack[place]
+        transaction = block.transaction
+        if transaction is not None:
+            transaction.buffer.rollback_to(savepoint.writes)
+            self._release_locks(savepoint.lock_count)
+            if savepoint.ranges is not None:
+                locked = [lock.rows for lock in (transaction.table_locks or {}).values()]
+                transaction.reads.ranges[:] = [
+                    *savepoint.ranges,
+                    *[rows for rows in locked if rows not in savepoint.ranges],
+                ]
+        self._constraints.modes = savepoint.constraints_deferred
+        del self._constraints.pending[savepoint.deferred_count :]
+        self._participants.roll_back(savepoint.participants)
+        block.restore_draft(savepoint.draft)
+        del self.stack[place + 1 :]
+        self._modes.restore(savepoint.settings, savepoint.read_only)
+        block.move("rollback to")
+        return place
+
+    def abort_innermost(self) -> None:
+        """Give up the locks and settings since the last savepoint, or all if there is none, after an error.
+
+        As in PostgreSQL, this does not wait for ROLLBACK, so that waiters can proceed.
+        """
+        transaction, participants = self._block.transaction, self._participants
+        last = self.stack[-1] if self.stack else None
+        if transaction is not None:
+            if last is None:
+                self._release_locks(0)
+            elif not transaction.buffer.wrote_much_since(last.writes):  # otherwise ROLLBACK TO does this incrementally
+                transaction.buffer.rollback_to(last.writes)
+                self._release_locks(last.lock_count)
+        self._settings.rollback_to(last.settings if last else 0)
+        if participants.are_enlisted:
+            participants.roll_back(last.participants if last else None)
+
+    def _release_locks(self, count: int) -> None:
+        """Release all but the first `count` locks, after the work that took them has been rolled back."""
+        transaction = self._block.transaction
+        assert transaction is not None
+        transaction.release_locks(count)
+        if transaction.lock_manager is not None:
+            transaction.lock_manager.grant_after_downgrade(transaction)
+
+    def _find(self, name: str) -> int:
+        for place in range(len(self.stack) - 1, -1, -1):
+            if self.stack[place].name == name:
+                return place
+        raise SqlError("3B001", f'savepoint "{name}" does not exist')

@@ -1,0 +1,126 @@
+"""What a transaction asks of its lock table (`frontend.transaction.locks`) apart from locking single rows.
+
+These functions keep the transaction's conflict checks consistent with the locks that it holds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from frontend.transaction import locks as locking
+from frontend.transaction.locks import (
+    LOCKS_MAX,
+    STRENGTH_OF_KIND,
+    STRENGTH_OF_LOCK,
+    LockConflict,
+    LockKey,
+)
+from frontend.transaction.write_buffer import Write
+from storage.store import NEWEST
+
+if TYPE_CHECKING:
+    from frontend.transaction.transaction import TableLock, Transaction
+
+
+def blocking_lock_for(transaction: Transaction, key: bytes, *, is_duplicate: bool = False) -> LockConflict | None:
+    """Check whether a unique or foreign key violation on `key` is final.
+
+    Return the lock to wait for if another transaction is deleting the row, or has inserted or deleted it since the
+    snapshot; otherwise None. A foreign key check also waits for a transaction that has only locked the row, whereas
+    a uniqueness check (`is_duplicate`) does not.
+    """
+    if not transaction.takes_locks:
+        return None
+    assert transaction.lock_manager is not None
+    was_there = transaction.store.get(key, transaction.snapshot) is not None
+    if was_there:
+        transaction.lock_manager.probe(key, locking.KEY_SHARE, if_written=is_duplicate)
+    holders = transaction.lock_manager.blockers(key, transaction, locking.KEY_SHARE) if was_there else []
+    if any(not is_duplicate or key in holder.writes for holder in holders):
+        return LockConflict(key, locking.KEY_SHARE)
+    is_there = transaction.store.get(key, NEWEST) is not None
+    return LockConflict(key, locking.LOOK) if is_there != was_there else None
+
+
+def confirm_locks(transaction: Transaction) -> None:
+    """Wait until the lock manager, if it is another node, has granted all requested locks. Call this in a task.
+
+    Raises:
+        LockConflict: Another transaction holds a conflicting lock.
+    """
+    if transaction.lock_manager is not None:
+        transaction.lock_manager.confirm(transaction)
+
+
+def end_retries(transaction: Transaction) -> None:
+    """Confirm the running statement's locks, and set `results_sent`. Call this in a task.
+
+    Raises:
+        LockConflict: A lock was refused, or its previous holder has changed the row since the snapshot.
+    """
+    count = len(transaction.locked_keys)
+    confirm_locks(transaction)
+    held = transaction.lock_manager.held if transaction.lock_manager is not None else {}
+    granted = [key for key in transaction.locked_keys[count:] if isinstance(key, bytes) and key in held]
+    if granted and transaction.store.changed(granted, transaction.snapshot, NEWEST):
+        raise locking.MustRetry
+    transaction.results_sent = True
+
+
+def record_table_lock(transaction: Transaction, oid: int, lock: TableLock) -> None:
+    """Record a table lock that LOCK TABLE acquired, so that writes in other regions conflict with it."""
+    if transaction.table_locks is None:
+        transaction.table_locks = {}
+    if oid not in transaction.table_locks:
+        transaction.reads.ranges.append(lock.rows)
+    transaction.table_locks[oid] = lock
+
+
+def release_unneeded(transaction: Transaction, keys: Iterable[LockKey]) -> None:
+    """Release locks that a finished statement waited for, if the row no longer exists and was not written again.
+
+    Other transactions then do not have to wait for this one on those keys.
+    """
+    assert transaction.lock_manager is not None
+    for key in keys:
+        if not isinstance(key, bytes) or key in transaction.buffer.writes or key in transaction.buffer.locks:
+            continue
+        if transaction.store.get(key, transaction.snapshot) is None:
+            transaction.lock_manager.drop(key, transaction)
+
+
+def lock_for_commit(transaction: Transaction) -> None:
+    """Acquire row locks for an optimistic transaction that is about to be proposed.
+
+    The transaction never waits: it fails if a lock is taken. Once it has the locks, READ COMMITTED transactions
+    wait for its verdict.
+
+    Raises:
+        LockConflict: Another transaction holds a conflicting lock. The client receives 40001.
+    """
+    lock_manager = transaction.lock_manager
+    if lock_manager is None or transaction.is_read_committed:
+        return
+    strengths, buffer = STRENGTH_OF_KIND, transaction.buffer
+    writes: Iterable[tuple[LockKey, Write]] = buffer.writes.items()
+    if len(buffer.writes) > LOCKS_MAX:  # Scanning the lock table is cheaper than scanning the writes.
+        others = {*lock_manager.held, *lock_manager.shares}
+        writes = [(key, buffer.writes[key]) for key in others if isinstance(key, bytes) and key in buffer.writes]
+    wanted = [(key, strengths[kind]) for key, (_, kind) in writes if strengths[kind]]
+    wanted += [(key, STRENGTH_OF_LOCK[strength]) for key, strength in buffer.locks.items()]
+    wanted += [(oid, locking.UPDATE) for oid in transaction.catalog_changes]
+    wanted += [(oid, locking.KEY_SHARE) for oid in transaction.dependencies]
+    keeps = len(buffer.writes) + len(buffer.locks) <= LOCKS_MAX
+    for ended in lock_manager.ended:  # Its client may have been told that it has ended, so it must not conflict.
+        if any(lock_manager.has(key, ended) for key, _ in wanted):
+            lock_manager.release(ended)
+    for key, strength in wanted:
+        if not keeps:
+            lock_manager.probe(key, strength)
+        if (
+            lock_manager.blockers(key, transaction, strength)
+            if not keeps
+            else not lock_manager.take(key, transaction, strength)
+        ):
+            raise LockConflict(key, strength)
