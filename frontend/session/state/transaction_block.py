@@ -182,10 +182,8 @@ class TransactionBlock:
                 meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
-            if modes.is_rollback_only:
-                transaction.lock_manager = transaction.buffer.overflow = (
-                    None  # NOWAIT locks rows at any isolation level
-                )
+            if modes.is_rollback_only:  # NOWAIT locks rows at any isolation level
+                transaction.lock_manager = transaction.buffer.overflow = None
             if transaction.is_strict:
                 assert isinstance(transaction, StrictTransaction)
                 age_us = postgres_now() - self.session.context.transaction_timestamp if self.state.in_block else 0
