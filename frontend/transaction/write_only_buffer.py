@@ -16,14 +16,11 @@ RocksDB (`storage.local.write_spill`), as readable rows require, would take seve
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import IO, TYPE_CHECKING
+from typing import IO
 
 from journal.event import Write, decode_writes
 from journal.proposals.large_transaction import LargeTransaction, PackedWrites, pack
 from storage.external_sort import SpillableList
-
-if TYPE_CHECKING:
-    pass
 
 CHUNK_BYTES = 512 << 10
 CHUNK_WRITES = 4096

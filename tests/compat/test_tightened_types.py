@@ -18,12 +18,16 @@ CREATE TABLE shape (a varchar(9)); CREATE TYPE e AS ENUM ('cats'); CREATE TEXT S
 CREATE TEXT SEARCH DICTIONARY words (TEMPLATE = simple); CREATE TYPE nested AS (c c[]);
 CREATE FUNCTION fits(s text) RETURNS bool STABLE LANGUAGE plpgsql
   AS 'DECLARE v outer_d = 1; BEGIN v = s; RETURN true; EXCEPTION WHEN check_violation THEN RETURN false; END';
-CREATE TABLE t AS SELECT 'cats' AS s"""
+CREATE TABLE cats (); GRANT SELECT ON cats TO PUBLIC; CREATE TABLE t AS SELECT 'cats' AS s"""
 _STRICTER = "ALTER DOMAIN d ADD CHECK (VALUE <> 'cats')"
 _SHORTER = "ALTER TYPE c ALTER ATTRIBUTE a TYPE varchar(1)"
+_REPLACED = "ALTER TABLE cats RENAME TO old; CREATE TABLE cats ()"
 CHANGES = {
     "pg_input_is_valid(s, 'd')": _STRICTER,
     "pg_input_is_valid(s, 'e')": "ALTER TYPE e RENAME TO old; CREATE TYPE e AS ENUM ()",
+    "has_table_privilege(s, 'select')": _REPLACED,
+    "has_table_privilege(s::regclass, 'select')": _REPLACED,
+    "to_regclass('dogs') IS NULL": "CREATE TABLE dogs ()",
     "fits(s)": _STRICTER,
     "json_populate_record(NULL::c, '{\"a\": \"x  \"}')::text ~ 'x '": _SHORTER,
     'json_populate_record(NULL::nested, \'{"c": [{"a": "x  "}]}\')::text ~ \'x \'': _SHORTER,

@@ -294,9 +294,9 @@ def _superseded_denial(
     asking: Principal, required: Collection[RequiredPrivileges], functions: Set[int], snapshot: Snapshot
 ) -> SqlError | None:
     """Return 40001 if a statement would combine newer protection with tables that have changed since the snapshot."""
-    # COMMIT checks only the versions of the domains that a statement converts to, and not those inside other types.
-    written = with_inner_types(snapshot.stored, [one.relation.oid for one in required if one.inserted or one.updated])
-    names = [each.name for each in _redefined(written, asking.catalog) if isinstance(each, Domain)]
+    names = []
+    if any(one.needed() & {"a", "w"} for one in required):  # COMMIT checks only the domains that a plan converts to.
+        names += [each.name for each in _redefined_for(functions, snapshot, asking.catalog) if isinstance(each, Domain)]
     if not (asking.is_superuser and is_superuser(asking.catalog, asking.session_role)):
         doubtful = {each.oid: each.name for each in _superseded(asking, required, snapshot)}
         if doubtful and _has_other_protection(asking, doubtful, snapshot):
@@ -366,6 +366,11 @@ def _redefined_for(functions: Set[int], snapshot: Snapshot, current: Catalog) ->
     bound, or finds objects while it runs.
     """
     past = snapshot.stored
+    if any(map(_finds_names, functions)):
+        for oid in past.objects.keys() | current.objects.keys():
+            then, now = past.objects.get(oid), current.objects.get(oid)
+            if _place(then) != _place(now):
+                yield then or current.objects[oid]
     reached = list(with_inner_types(past, snapshot.looked_up))
     if any(map(_finds_objects, functions)) or any(isinstance(each, Domain) and each.constraints for each in reached):
         yield from _redefined(past.objects.values(), current)
@@ -376,11 +381,20 @@ def _redefined_for(functions: Set[int], snapshot: Snapshot, current: Catalog) ->
             yield old
 
 
+def _place(item: CatalogObject | None) -> tuple[int, str] | None:
+    """Return the schema and name under which a snapshot finds an object. Roles and routines are the current ones."""
+    return None if item is None or isinstance(item, Role | Routine) else (getattr(item, "schema", 0), item.name)
+
+
+def _finds_names(function: int) -> bool:
+    return not is_routine(function) and proc_by_oid(function).name.startswith(("has_", "to_reg", "regclass"))
+
+
 def _finds_objects(function: int) -> bool:
     if is_routine(function):
         return True
     proc = proc_by_oid(function)
-    return proc.name.startswith(("pg_input_", "enum_range", "enum_first", "enum_last", "to_reg")) or any(
+    return proc.name.startswith(("pg_input_", "enum_range", "enum_first", "enum_last", "has_")) or any(
         word in proc.source for word in ("ts_", "tsvector", "tsquery")
     )
 

@@ -17,6 +17,7 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+from deploy.data_directory import holder
 from loadtest.target import foreign_environment
 from tests.deploy.cli.terminal import ROOT, paste, printed_commands
 
@@ -62,7 +63,7 @@ def test_the_printed_commands_work(tmp_path: Path) -> None:
         for command in ("drain", "member lead"):  # they name the demo, but must not choose it
             done = paste(f"{boreal} {command}", directory=tmp_path)
             assert done.returncode == 1
-            assert f"`boreal demo`, use --data {directory}\n" in done.stderr
+            assert f"process ID {holder(Path(directory))}, use --data {directory}\n" in done.stderr
         assert directory.exists()
     assert not directory.exists()
 
