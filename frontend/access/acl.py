@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple, TypeVar
 import msgspec
 
 from frontend.errors import SqlError
-from storage.catalog.objects import AclEntry, CatalogObject, Database, Routine, Schema, Sequence, Table, UserType, View
+from storage.catalog.objects import TRAITS, AclEntry, CatalogObject, Table, View
 
 PUBLIC = 0
 """The grantee OID of the PUBLIC pseudo-role, which includes every role."""
@@ -90,22 +90,9 @@ def default_acl(kind: AclKind, owner: int) -> Acl:
     return (own,) if public is None else ((PUBLIC, owner, public), own)
 
 
-def acl_kind(item: CatalogObject) -> AclKind:
-    """Return the kind that determines which privileges apply to a catalog object."""
-    if isinstance(item, Schema):
-        return "schema"
-    if isinstance(item, Database):
-        return "database"
-    if isinstance(item, UserType):
-        return "type"
-    if isinstance(item, Routine):
-        return "function"
-    return "sequence" if isinstance(item, Sequence) else "table"
-
-
 def access_of(item: CatalogObject) -> Access:
     """Return the kind, owner, and effective ACL of a catalog object."""
-    kind = acl_kind(item)
+    kind = TRAITS[type(item)].acl_kind
     return Access(kind, item.owner, item.acl if item.acl is not None else default_acl(kind, item.owner))
 
 

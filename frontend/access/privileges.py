@@ -56,10 +56,8 @@ from storage.catalog.objects import (
     Role,
     Routine,
     Schema,
-    SchemaMember,
     Sequence,
     Table,
-    UserType,
     View,
     is_temporary,
 )
@@ -500,12 +498,8 @@ def readable_columns(principal: Principal, table: int, numbers: Iterable[int]) -
 
 def object_kind(item: CatalogObject | BuiltinRelation) -> str:
     """Return the object's kind as named in messages: table, view, index, sequence, schema, role, database, or type."""
-    if isinstance(item, UserType):
-        return "type"
-    if isinstance(item, SchemaMember):
-        return item.kind_name
     if isinstance(item, CatalogObject):
-        return str(type(item).__struct_config__.tag)
+        return item.kind_name
     return "view" if item.oid in catalog_rows.system_view_oids() else "table"
 
 

@@ -21,7 +21,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, ExtendedStatistics, Index, Sequence, Table, View, is_temporary
+from storage.catalog.objects import CatalogObject, Index, Sequence, Table, TableAttachment, View, is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.write_spill import SpilledWrites, in_memory
 
@@ -229,7 +229,7 @@ def _without(objects: Objects, dropped: Iterable[int]) -> Objects:
 
 def _needed_by(item: CatalogObject) -> Iterable[int | None]:
     match item:
-        case Index() | ExtendedStatistics():
+        case Index() | TableAttachment():
             return (item.table,)
         case Sequence():
             return (item.owned_by_table,)

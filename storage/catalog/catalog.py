@@ -10,7 +10,7 @@ catalog with one scan.
       ├─ relations     oid → Relation: Table | View | Sequence | Index
       │                (one OID space and one namespace, like pg_class)
       ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
-      ├─ members       oid → SchemaMember: Routine | Collation | ExtendedStatistics | TextSearchObject
+      ├─ members       oid → SchemaMember, such as a Routine or Collation
       ├─ roles         oid → Role
       ├─ publications  oid → Publication
       ├─ extensions    name → Extension
@@ -45,6 +45,7 @@ from storage.catalog.objects import (
     Schema,
     SchemaMember,
     Table,
+    TableAttachment,
     UserType,
     View,
     is_temporary,
@@ -237,6 +238,11 @@ class Catalog:
         """Return the objects of one kind in all schemas, ordered by OID."""
         found = [item for items in self._members.get(kind, {}).values() for item in items]
         return sorted(found, key=lambda item: item.oid)
+
+    def attachments_of(self, table: int) -> list[TableAttachment]:
+        """Return the schema members that are defined on the table with this OID."""
+        kinds = [kind for kind in self._members if issubclass(kind, TableAttachment)]
+        return [item for kind in kinds for item in self.all_members(kind) if item.table == table]
 
     def has_members(self, kind: builtins.type[SchemaMember]) -> bool:
         """Check whether any object of this kind exists."""

@@ -12,7 +12,7 @@ PostgreSQL's canonical form and bound when used.
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, NamedTuple, get_args
 
 import msgspec
 
@@ -69,6 +69,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, tag_field="object"):
     owner: int = BOOTSTRAP_ROLE_OID
     comment: str | None = None
     acl: tuple[AclEntry, ...] | None = None
+
+    @property
+    def kind_name(self) -> str:
+        """Return what messages call this kind of object."""
+        return "type" if isinstance(self, UserType) else str(self.__struct_config__.tag)
 
 
 class Schema(Record, frozen=True, kw_only=True, tag="schema"):
@@ -814,27 +819,30 @@ class SchemaMember(Record, frozen=True, kw_only=True):
     schema: int
 
     @property
-    def kind_name(self) -> str:
-        """Return what messages call this kind of object."""
-        return str(self.__struct_config__.tag)
-
-    @property
     def signature(self) -> tuple[int, ...] | None:
         """Return the type OIDs that distinguish objects of the same name, or None if the name alone is unique."""
         return None
 
 
-class ExtendedStatistics(SchemaMember, frozen=True, kw_only=True, tag="statistics object"):
-    """The definition given in CREATE STATISTICS. It is kept for display and dumps; the planner does not use it.
+class TableAttachment(SchemaMember, frozen=True, kw_only=True):
+    """A schema member that is defined on a table, and is dropped silently with it or with a column that it reads.
 
     Attributes:
         numbers, expressions: The attribute numbers of the columns in ascending order, and canonical SQL texts.
-        kinds: Letters as in pg_statistic_ext.stxkind: d (ndistinct), f (dependencies) and m (mcv).
     """
 
     table: int
     numbers: tuple[int, ...]
     expressions: tuple[str, ...]
+
+
+class ExtendedStatistics(TableAttachment, frozen=True, kw_only=True, tag="statistics object"):
+    """The definition given in CREATE STATISTICS. It is kept for display and dumps; the planner does not use it.
+
+    Attributes:
+        kinds: Letters as in pg_statistic_ext.stxkind: d (ndistinct), f (dependencies) and m (mcv).
+    """
+
     kinds: str
     target: int = -1
 
@@ -938,24 +946,42 @@ class TextSearchConfiguration(SchemaMember, frozen=True, kw_only=True, tag="text
 
 TextSearchObject = TextSearchDictionary | TextSearchConfiguration
 
-CatalogObject = (
-    Schema
-    | Table
-    | MaterializedView
-    | View
-    | Index
-    | Sequence
-    | TextSearchObject
-    | Role
-    | Database
-    | Publication
-    | UserType
-    | Extension
-    | Routine
-    | Collation
-    | ExtendedStatistics
-)
+Member = Routine | Collation | TextSearchObject | ExtendedStatistics
 Relation = Table | View | Index | Sequence
+CatalogObject = Schema | Relation | MaterializedView | Role | Database | Publication | UserType | Extension | Member
+
+
+class Traits(NamedTuple):
+    """The facts about a kind of record that privileges, dependencies and the system catalog need.
+
+    Attributes:
+        system_catalog: The relation of pg_catalog that lists the objects. Its OID is their class, as in pg_depend.
+        family: Kinds of one family follow the same rules when DROP looks for their dependents.
+        acl_kind: The set of privileges that applies. It has no effect for a kind that GRANT does not accept.
+        record_format: The first `journal.raft.transport.RECORD_FORMAT` that has this kind.
+    """
+
+    system_catalog: str
+    family: Literal["relation", "type", "member", "schema", "extension", "publication", "shared"]
+    acl_kind: Literal["table", "sequence", "schema", "database", "function", "type"] = "table"
+    record_format: int = 1
+
+
+TRAITS: dict[type[Record], Traits] = {
+    **dict.fromkeys((Table, MaterializedView, View, Index), Traits("pg_class", "relation")),
+    **dict.fromkeys(get_args(UserType), Traits("pg_type", "type", "type")),
+    Sequence: Traits("pg_class", "relation", "sequence"),
+    Routine: Traits("pg_proc", "member", "function", record_format=2),
+    Collation: Traits("pg_collation", "member", record_format=2),
+    TextSearchDictionary: Traits("pg_ts_dict", "member", record_format=2),
+    TextSearchConfiguration: Traits("pg_ts_config", "member", record_format=2),
+    ExtendedStatistics: Traits("pg_statistic_ext", "member", record_format=2),
+    Schema: Traits("pg_namespace", "schema", "schema"),
+    Extension: Traits("pg_extension", "extension"),
+    Publication: Traits("pg_publication", "publication"),
+    Database: Traits("pg_database", "shared", "database"),
+    Role: Traits("pg_authid", "shared"),
+}
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[CatalogObject] = msgspec.msgpack.Decoder(CatalogObject)

@@ -23,11 +23,11 @@ from storage.catalog.objects import (
     AnyView,
     CatalogObject,
     Domain,
-    ExtendedStatistics,
     Index,
     Publication,
     Routine,
     Table,
+    TableAttachment,
     View,
 )
 
@@ -134,7 +134,7 @@ class Definition(NamedTuple):
 
     Attributes:
         part: What the definition belongs to. "object" is the object as a whole: an index key or predicate, a
-            partition key, statistics, or the default of a domain or parameter.
+            partition key, a `TableAttachment`, or the default of a domain or parameter.
         number: The attribute number for "default" and "column" (a generation expression), or else the part's OID.
         table: The OID of the relation whose row the definition can read, or 0.
     """
@@ -173,7 +173,7 @@ def definitions_of(item: CatalogObject) -> Iterator[Definition]:
     elif isinstance(item, Routine):
         found += [("object", 0, each.default, 0) for each in item.parameters]
         found.append(("body", 0, item.body if item.is_standard_body else None, 0))
-    elif isinstance(item, ExtendedStatistics):
+    elif isinstance(item, TableAttachment):
         found += [("object", 0, text, item.table) for text in item.expressions]
     elif isinstance(item, Publication):
         found += [("publication entry", each.oid, each.filter, each.table) for each in item.tables]

@@ -7,57 +7,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from frontend.access.privileges import has_lost_privileges
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.gateway.index_derivation import derive_index
+from frontend.modules import import_all
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
-from frontend.sql.ddl import (
-    aggregates,
-    alter,
-    collations,
-    comments,
-    composites,
-    databases,
-    default_privileges,
-    definitions,
-    domains,
-    drops,
-    extended_statistics,
-    extensions,
-    materialized_views,
-    owned,
-    policies,
-    privileges,
-    publications,
-    ranges,
-    reindex_cluster,
-    renames,
-    role_grants,
-    roles,
-    routines,
-    schemas,
-    sequences,
-    table_rewrite,
-    tables,
-    text_search,
-    triggers,
-    truncate,
-    user_types,
-    vacuum_analyze,
-    views,
-)
-from frontend.sql.ddl.create_index import create_index
+from frontend.sql.ddl import definitions, schemas, table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft
-from frontend.sql.ddl.environment import Batch, DdlEnvironment, QueryRun, Steps
+from frontend.sql.ddl.environment import EXECUTORS, Batch, DdlEnvironment, QueryRun, Steps, executes
 from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import ExecutionState, Sleep
@@ -138,73 +104,12 @@ class SessionEnvironment:
         return QueryRun(tuple([replace(column, collation=shown.collation) for column, shown in described]), batches)
 
 
+@executes(ast.CreateSchema)
 def _create_schema(environment: DdlEnvironment, node: ast.CreateSchema) -> Steps:
     return schemas.create_schema(environment, node, run_statement)
 
 
-def _rename(environment: DdlEnvironment, node: ast.Rename) -> Steps:
-    run = databases.rename_database if node.kind == "database" else renames.rename
-    return run(environment, node)
-
-
-_HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
-    ast.CreateTable: tables.create_table,
-    ast.CreateIndex: create_index,
-    ast.CreateView: views.create_view,
-    ast.CreateMaterializedView: materialized_views.create_materialized_view,
-    ast.RefreshMaterializedView: materialized_views.refresh_materialized_view,
-    ast.CreateSchema: _create_schema,
-    ast.CreateSequence: sequences.create_sequence,
-    ast.AlterSequence: sequences.alter_sequence,
-    ast.AlterTable: alter.alter_relation,
-    ast.Rename: _rename,
-    ast.SetSchema: renames.set_schema,
-    ast.SetOwner: renames.set_owner,
-    ast.Drop: drops.drop,
-    ast.Comment: comments.comment,
-    ast.CreatePolicy: policies.create_policy,
-    ast.AlterPolicy: policies.alter_policy,
-    ast.CreateTrigger: triggers.create_trigger,
-    ast.CreateRoutine: routines.create_routine,
-    ast.CreateAggregate: aggregates.create_aggregate,
-    ast.AlterRoutine: routines.alter_routine,
-    ast.CreateEnum: user_types.create_enum,
-    ast.AlterEnum: user_types.alter_enum,
-    ast.CreateComposite: composites.create_composite,
-    ast.AlterComposite: composites.alter_composite,
-    ast.CreateStatistics: extended_statistics.create_statistics,
-    ast.AlterStatistics: extended_statistics.alter_statistics,
-    ast.CreateCollation: collations.create_collation,
-    ast.RefreshCollation: collations.refresh_collation,
-    ast.CreateRange: ranges.create_range,
-    ast.CreateDomain: domains.create_domain,
-    ast.AlterDomain: domains.alter_domain,
-    ast.CreatePublication: publications.create_publication,
-    ast.AlterPublication: publications.alter_publication,
-    ast.CreateExtension: extensions.create_extension,
-    ast.AlterExtension: extensions.alter_extension,
-    ast.CreateTextSearch: text_search.create,
-    ast.AlterTextSearchDictionary: text_search.alter_dictionary,
-    ast.AlterTextSearchMapping: text_search.alter_mapping,
-    ast.CreateRole: roles.create_role,
-    ast.AlterRole: roles.alter_role,
-    ast.AlterRoleSetting: roles.alter_role_setting,
-    ast.DropRole: roles.drop_role,
-    ast.ReassignOwned: owned.reassign_owned,
-    ast.DropOwned: owned.drop_owned,
-    ast.CreateDatabase: databases.create_database,
-    ast.AlterDatabase: databases.alter_database,
-    ast.DropDatabase: databases.drop_database,
-    ast.GrantRole: role_grants.grant_role,
-    ast.IamGrant: roles.iam_grant,
-    ast.Grant: privileges.grant,
-    ast.SecurityLabel: privileges.set_history_label,
-    ast.AlterDefaultPrivileges: default_privileges.alter_default_privileges,
-    ast.Vacuum: vacuum_analyze.vacuum,
-    ast.Reindex: reindex_cluster.reindex,
-    ast.Cluster: reindex_cluster.cluster,
-    ast.Truncate: truncate.truncate,
-}
+import_all("frontend.sql.ddl")
 
 _RUN_QUERIES = (ast.CreateMaterializedView, ast.RefreshMaterializedView, ast.Truncate)
 """The statements whose functions and triggers may run DDL on other tables, as may those of CREATE TABLE AS."""
@@ -215,7 +120,7 @@ _ON_PRIVILEGES = (
 )  # fmt: skip
 """The statements that need the current catalog, because their effect depends on records that they do not write."""
 
-DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
+DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(EXECUTORS)
 """The statement types that `execute_ddl` accepts. The session handles all others itself."""
 
 
@@ -245,10 +150,7 @@ def _names_changed_object(statement: ast.Statement, context: Context, snapshot: 
 
 def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
     """Run one DDL statement. Raises SqlError as PostgreSQL does."""
-    is_text_search = isinstance(statement, text_search.Change) and statement.kind in text_search.KINDS
-    run: Callable[[DdlEnvironment, Any], Steps] = (
-        text_search.alter_object if is_text_search else _HANDLERS[type(statement)]
-    )
+    run = EXECUTORS[type(statement)]
     draft = environment.draft
     principal = environment.context.principal
     # DDL works on the records of the snapshot, and COMMIT detects conflicts only on those that it writes.

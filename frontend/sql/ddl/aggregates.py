@@ -20,7 +20,7 @@ from frontend.sql.binder.resolution import find_function, visible_functions
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.routine_names import shown_signature
 from frontend.sql.ddl.routines import invalid, parallel_safety, parameters_of, require_inferable, resolve_type, store
 from frontend.sql.parser import ast
@@ -38,6 +38,7 @@ _REFUSED = ("serialfunc", "deserialfunc", "hypothetical")
 _OTHERS = ("stype", "mstype", "basetype", "parallel")
 
 
+@executes(ast.CreateAggregate)
 @as_generator
 def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> str:
     """Execute CREATE AGGREGATE."""

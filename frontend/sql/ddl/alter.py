@@ -31,9 +31,10 @@ from frontend.sql.ddl import (
     triggers,
 )
 from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
 from frontend.sql.ddl.views import put_view
+from frontend.sql.parser import ast
 from frontend.types import oids
 from storage.catalog.objects import (
     CatalogObject,
@@ -50,7 +51,6 @@ from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import ast
 
     Action = ast.AlterTableAction
     Handler = Callable[[DdlEnvironment, int, Action], Work]
@@ -120,6 +120,7 @@ _PASS = {
 _NO_EFFECT = frozenset({"set without oids"})
 
 
+@executes(ast.AlterTable)
 def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
     """Execute ALTER TABLE, INDEX, VIEW, MATERIALIZED VIEW or SEQUENCE with a list of actions."""
     tag = f"ALTER {node.kind.upper()}"

@@ -35,17 +35,7 @@ from frontend.sql.planner.statistics import forget_columns
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
 from frontend.types.representations import checked_value
-from storage.catalog.objects import (
-    AnyView,
-    Column,
-    Constraint,
-    ExtendedStatistics,
-    Index,
-    Routine,
-    Sequence,
-    Table,
-    View,
-)
+from storage.catalog.objects import AnyView, CatalogObject, Column, Constraint, Index, Routine, Sequence, Table, View
 from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
@@ -363,7 +353,8 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
         if rebound != index:
             draft.put(rebound)
-    for item in [item for item in draft.catalog.all_members(ExtendedStatistics) if item.table == source.oid]:
+    for item in draft.catalog.attachments_of(source.oid):
+        assert isinstance(item, CatalogObject)
         nodes = [expressions.stored(environment, text) for text in item.expressions]
         rebound_texts = [
             expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
@@ -444,7 +435,7 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
             raise SqlError(
                 "0A000",
                 "cannot alter type of a column used by a view or rule",
-                detail=f'rule _RETURN on {names.kind_name(view)} {view.name} depends on column "{column.name}"',
+                detail=f'rule _RETURN on {view.kind_name} {view.name} depends on column "{column.name}"',
             )
     for routine in draft.catalog.all_members(Routine):
         if (oid, column.number) in routine.column_uses:

@@ -7,12 +7,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from frontend.access.acl import owned_by
-from frontend.access.privileges import Principal, not_owner
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
-from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import MemberKind, implements, missing
 from frontend.sql.ddl.locales import LOCALE_HINT, refreshed, standard_tag
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.parser import ast
@@ -28,6 +26,7 @@ _OPTIONS = ("from", "locale", "lc_collate", "lc_ctype", "provider", "determinist
 _ENCODING = ' for encoding "UTF8"'
 
 
+@executes(ast.CreateCollation)
 @as_generator
 def create_collation(environment: DdlEnvironment, node: ast.CreateCollation) -> str:
     """Execute CREATE COLLATION."""
@@ -105,16 +104,7 @@ def _require(environment: DdlEnvironment, parts: Sequence[str]) -> Collation:
     return collations.require_collation(environment.draft.catalog, environment.context.search_path, parts)
 
 
-def _owned(environment: DdlEnvironment, parts: Sequence[str], command: str) -> Collation:
-    """Return a collation that the current role may change. Raise 42501, or 0A000 for a built-in one."""
-    found = _require(environment, parts)
-    if not environment.context.principal.owns(found):
-        raise not_owner("collation", found.name)
-    if found.schema == PG_CATALOG_OID:
-        raise unsupported(f"{command} of a built-in collation")
-    return found
-
-
+@executes(ast.RefreshCollation)
 @as_generator
 def refresh_collation(environment: DdlEnvironment, node: ast.RefreshCollation) -> str:
     """Execute ALTER COLLATION … REFRESH VERSION. A built-in collation always has the node's version."""
@@ -122,72 +112,37 @@ def refresh_collation(environment: DdlEnvironment, node: ast.RefreshCollation) -
     if found.oid == DEFAULT_COLLATION:
         hint = "Use ALTER DATABASE ... REFRESH COLLATION VERSION instead."
         raise SqlError("XX000", "cannot refresh version of default collation", hint=hint)
-    if not environment.context.principal.owns(found):
-        raise not_owner("collation", found.name)
+    names.require_owner(environment, found)
     locale = refreshed(environment, found.locale)
     if found.schema != PG_CATALOG_OID:
         environment.draft.put(replace(found, locale=locale))
     return "ALTER COLLATION"
 
 
-def rename_collation(environment: DdlEnvironment, parts: Sequence[str], name: str) -> str:
-    """Execute ALTER COLLATION … RENAME TO."""
-    found = _owned(environment, parts, "ALTER COLLATION")
-    _move(environment, replace(found, name=name))
-    return "ALTER COLLATION"
+@implements("collation")
+class _Collations(MemberKind[Collation]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> Collation:
+        return _require(environment, parts)
 
+    def find_owned(self, environment: DdlEnvironment, parts: list[str], command: str = "ALTER") -> Collation:
+        found = super().find_owned(environment, parts)
+        if found.schema == PG_CATALOG_OID:
+            raise unsupported(f"{'ALTER COLLATION' if command == 'ALTER' else command} of a built-in collation")
+        return found
 
-def set_schema(environment: DdlEnvironment, parts: Sequence[str], name: str) -> str:
-    """Execute ALTER COLLATION … SET SCHEMA."""
-    _require(environment, parts)  # The checks are in PostgreSQL's order.
-    schema = names.find_schema(environment, name)
-    environment.context.principal.require_schema(schema, "C")
-    found = _owned(environment, parts, "ALTER COLLATION")
-    if is_temporary(schema.oid):
-        raise SqlError("0A000", "cannot move objects into or out of temporary schemas")
-    if schema.oid != found.schema:
-        _move(environment, replace(found, schema=schema.oid))
-    return "ALTER COLLATION"
-
-
-def _move(environment: DdlEnvironment, after: Collation) -> None:
-    catalog = environment.draft.catalog
-    schema = catalog.objects[after.schema]
-    assert isinstance(schema, Schema)
-    environment.context.principal.require_schema(schema, "C")
-    if catalog.members(Collation, schema.oid, after.name):
-        encoding = "" if after.locale.icu else _ENCODING
-        raise SqlError("42710", f'collation "{after.name}"{encoding} already exists in schema "{schema.name}"')
-    environment.draft.put(after)
-
-
-def set_owner(environment: DdlEnvironment, parts: Sequence[str], role: ast.RoleName) -> str:
-    """Execute ALTER COLLATION … OWNER TO."""
-    found, owner = _owned(environment, parts, "ALTER COLLATION"), names.resolve_role(environment, role).oid
-    principal, schema = environment.context.principal, environment.draft.catalog.objects[found.schema]
-    if owner != found.owner and not principal.is_superuser:
-        names.require_settable(environment, owner)
-        assert isinstance(schema, Schema)
-        Principal(principal.catalog, owner).require_schema(schema, "C")
-    environment.draft.put(owned_by(found, owner))
-    return "ALTER COLLATION"
-
-
-def comment(environment: DdlEnvironment, parts: Sequence[str], text: str | None) -> None:
-    """Execute COMMENT ON COLLATION."""
-    environment.draft.put(replace(_owned(environment, parts, "COMMENT"), comment=text))
-
-
-def drop_collations(environment: DdlEnvironment, node: ast.Drop) -> None:
-    """Execute DROP COLLATION."""
-    removal, catalog = Removal(environment, cascade=node.cascade), environment.draft.catalog
-    for parts in node.objects:
-        found = collations.find_collation(catalog, environment.context.search_path, parts)
-        if found is None and node.if_exists:
-            environment.context.notice("00000", f'collation "{".".join(parts)}" does not exist, skipping')
-            continue
+    def find_droppable(self, environment: DdlEnvironment, parts: list[str], node: ast.Drop) -> Collation:
+        catalog, context = environment.draft.catalog, environment.context
+        found = collations.find_collation(catalog, context.search_path, parts)
+        if found is None and node.if_exists:  # The notice does not name the encoding.
+            raise missing("collation", parts)
         schema = None if found is None else catalog.objects.get(found.schema)
-        if found is None or schema is None or not environment.context.principal.owns(schema):
-            found = _owned(environment, parts, "DROP")
-        removal.add(DropTarget("member", found.oid))
-    removal.run()
+        if found is None or schema is None or not context.principal.owns(schema):
+            return super().find_droppable(environment, parts, node)
+        return found
+
+    def require_free_name(self, environment: DdlEnvironment, item: Collation, schema: Schema) -> None:
+        if is_temporary(schema.oid):
+            raise SqlError("0A000", "cannot move objects into or out of temporary schemas")
+        if environment.draft.catalog.members(Collation, schema.oid, item.name):
+            encoding = "" if item.locale.icu else _ENCODING
+            raise SqlError("42710", f'collation "{item.name}"{encoding} already exists in schema "{schema.name}"')

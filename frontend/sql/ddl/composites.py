@@ -19,7 +19,7 @@ from frontend.sql.ddl.attributes import refresh_column_fields
 from frontend.sql.ddl.columns import column_type
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.dependencies import DropTarget, Removal, users_of
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.sql.parser import ast
 from storage.catalog import type_oids
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
 
 
+@executes(ast.CreateComposite)
 @as_generator
 def create_composite(environment: DdlEnvironment, node: ast.CreateComposite) -> str:
     """Execute CREATE TYPE … AS (attributes)."""
@@ -84,6 +85,7 @@ def with_comment(record: CompositeType, name: str, text: str | None) -> Composit
     raise SqlError("42703", f'column "{name}" of relation "{record.name}" does not exist')
 
 
+@executes(ast.AlterComposite)
 @as_generator
 def alter_composite(environment: DdlEnvironment, node: ast.AlterComposite) -> str:
     """Execute the ADD, DROP, ALTER and RENAME ATTRIBUTE actions of ALTER TYPE, in statement order."""

@@ -10,6 +10,7 @@ from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.builtin.lookup import index_calls_routine
 from frontend.errors import SqlError
 from frontend.sql.ddl import index_jobs, inherited, names, table_rewrite
+from frontend.sql.ddl.environment import executes
 from frontend.sql.ddl.indexes import attach, check_features, check_method, index_record
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
 
 
+@executes(ast.CreateIndex)
 def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     """Execute CREATE [UNIQUE] INDEX."""
     if not node.asynchronous and environment.context.get_setting("disable_sync_create_index") == "on":

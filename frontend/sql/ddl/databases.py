@@ -20,18 +20,19 @@ import msgspec
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import locales, names
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import Work, as_generator, executes
+from frontend.sql.ddl.kinds import ObjectKind, implements
 from frontend.sql.ddl.setting_values import changed_settings
 from frontend.sql.ddl.templates import copy_database
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.executor.state import Sleep
 from frontend.sql.functions.signals import pg_terminate_backend
+from frontend.sql.parser import ast
 from frontend.types.encodings import find_encoding
 from storage.catalog.objects import DATABASE_OID, TEMPLATE0_OID, Database, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
-    from frontend.sql.parser import ast
     from frontend.sql.parser.ast import Option
 
 PAUSES_SECONDS = (0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.037) + (0.1,) * 49
@@ -55,6 +56,7 @@ _REFUSED = ("oid", "location")
 # ── CREATE ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@executes(ast.CreateDatabase)
 def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> Steps:
     """Execute CREATE DATABASE by copying the template database."""
     draft = environment.draft
@@ -204,24 +206,17 @@ def _exists(name: str) -> SqlError:
     return SqlError("42P04", f'database "{name}" already exists')
 
 
-def find_database(environment: DdlEnvironment, name: str) -> Database:
-    """Return the database with this name. Raise 3D000 if it does not exist."""
-    found = environment.draft.catalog.database_named(name)
-    if found is None:
-        raise SqlError("3D000", f'database "{name}" does not exist')
-    return found
-
-
 # ── DROP ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@executes(ast.DropDatabase)
 def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
     """Execute DROP DATABASE, which drops all objects in the database."""
     context, draft = environment.context, environment.draft
     if node.if_exists and draft.catalog.database_named(node.name) is None:
         context.notice("00000", f'database "{node.name}" does not exist, skipping')
         return "DROP DATABASE"
-    database = find_database(environment, node.name)
+    database = names.find_database(environment, node.name)
     names.require_owner(environment, database)
     if database.is_template:
         raise SqlError("42809", "cannot drop a template database")
@@ -267,18 +262,19 @@ def _require_no_consumers(environment: DdlEnvironment, database: Database) -> No
 # ── ALTER ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@executes(ast.AlterDatabase)
 @as_generator
 def alter_database(environment: DdlEnvironment, node: ast.AlterDatabase) -> str:
     """Execute ALTER DATABASE … SET | RESET, or ALTER DATABASE with a list of options."""
     draft = environment.draft
     if node.setting is not None:
-        database = find_database(environment, node.name)
+        database = names.find_database(environment, node.name)
         names.require_owner(environment, database)
         settings = changed_settings(environment, database.settings, node.setting)
         draft.put(msgspec.structs.replace(database, settings=settings))
         return "ALTER DATABASE"
     _check_changes(node.options)
-    database = find_database(environment, node.name)
+    database = names.find_database(environment, node.name)
     names.require_owner(environment, database)
     if node.refreshes_collation:
         database = msgspec.structs.replace(database, locale=locales.refreshed(environment, database.locale))
@@ -308,30 +304,39 @@ def _check_changes(options: Sequence[Option]) -> None:
             raise SqlError("0A000", message, position=option.position or None)
 
 
-def rename_database(environment: DdlEnvironment, node: ast.Rename) -> Steps:
-    """Execute ALTER DATABASE … RENAME TO."""
-    draft = environment.draft
-    database = find_database(environment, node.names[-1])
-    names.require_owner(environment, database)
-    if not _may_create(environment):
-        raise SqlError("42501", "permission denied to rename database")
-    if draft.catalog.database_named(node.new_name) is not None:
-        raise _exists(node.new_name)
-    if database.oid == draft.catalog.database_oid:
-        raise SqlError("0A000", "current database cannot be renamed")
-    yield from _wait_until_unused(environment, database, f'database "{database.name}" is being accessed by other users')
-    draft.put(msgspec.structs.replace(database, name=node.new_name))
-    return "ALTER DATABASE"
+@implements("database")
+class _Databases(ObjectKind):
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> Work:
+        draft = environment.draft
+        database = names.find_database(environment, node.names[-1])
+        names.require_owner(environment, database)
+        if not _may_create(environment):
+            raise SqlError("42501", "permission denied to rename database")
+        if draft.catalog.database_named(node.new_name) is not None:
+            raise _exists(node.new_name)
+        if database.oid == draft.catalog.database_oid:
+            raise SqlError("0A000", "current database cannot be renamed")
+        yield from _wait_until_unused(
+            environment, database, f'database "{database.name}" is being accessed by other users'
+        )
+        draft.put(msgspec.structs.replace(database, name=node.new_name))
 
+    def set_owner(self, environment: DdlEnvironment, node: ast.SetOwner) -> None:
+        database = names.find_database(environment, node.names[-1])
+        owner = names.resolve_role(environment, node.role)
+        if database.owner == owner.oid:
+            return
+        names.require_owner(environment, database)
+        names.require_settable(environment, owner.oid)
+        if not _may_create(environment):
+            raise SqlError("42501", "permission denied to change owner of database")
+        environment.draft.put(owned_by(database, owner.oid))
 
-def set_owner(environment: DdlEnvironment, name: str, role: ast.RoleName) -> None:
-    """Execute ALTER DATABASE … OWNER TO."""
-    database = find_database(environment, name)
-    owner = names.resolve_role(environment, role)
-    if database.owner == owner.oid:
-        return
-    names.require_owner(environment, database)
-    names.require_settable(environment, owner.oid)
-    if not _may_create(environment):
-        raise SqlError("42501", "permission denied to change owner of database")
-    environment.draft.put(owned_by(database, owner.oid))
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        name = node.names[-1]
+        database = environment.draft.catalog.database_named(name)
+        if database is None:  # Only a warning, so that a dump can be restored under another database name.
+            environment.context.notice("3D000", f'database "{name}" does not exist', severity="WARNING")
+            return
+        names.require_owner(environment, database)
+        environment.draft.put(msgspec.structs.replace(database, comment=node.text))

@@ -13,7 +13,8 @@ from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, defa
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names, privileges
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.parser import ast
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import DefaultAcl
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from typing import Literal
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import ast
 
     ObjectKind = Literal["r", "S", "f", "T", "n"]
 
@@ -55,6 +55,7 @@ def _stored(catalog: Catalog, kind: ObjectKind, role: int, schema: int) -> Acl |
     return None
 
 
+@executes(ast.AlterDefaultPrivileges)
 @as_generator
 def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefaultPrivileges) -> str:
     """Execute ALTER DEFAULT PRIVILEGES [FOR ROLE …] [IN SCHEMA …] GRANT | REVOKE."""

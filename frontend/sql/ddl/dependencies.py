@@ -40,15 +40,14 @@ from frontend.sql.system_catalog.triggers import all_triggers
 from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
+    TRAITS,
     AnyView,
     CatalogObject,
     Collation,
     Column,
     CompositeType,
     Constraint,
-    Database,
     Domain,
-    ExtendedStatistics,
     Extension,
     Index,
     KeyPart,
@@ -57,7 +56,6 @@ from storage.catalog.objects import (
     Publication,
     Relation,
     Routine,
-    Schema,
     SchemaMember,
     Sequence,
     Table,
@@ -83,6 +81,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
 
 NOTICE_LINES_MAX = 100
+_WHOLE_OBJECTS = {traits.family for traits in TRAITS.values()}
 
 
 @dataclass(frozen=True)
@@ -94,11 +93,16 @@ class DropTarget:
             or publication entry; or the type OID of an operator class.
     """
 
-    # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
-    # trigger, default, publication entry, member (any `SchemaMember`).
+    # The `Traits.family` of a whole object, or one of: attribute, function, operator class, column, constraint, policy,
+    # trigger, default, publication entry.
     kind: str
     oid: int
     part: int = 0
+
+    @staticmethod
+    def of(item: CatalogObject) -> DropTarget:
+        """Return the target for a whole object."""
+        return DropTarget(TRAITS[type(item)].family, item.oid)
 
 
 def _oldest_first(item: DropTarget) -> int:
@@ -161,10 +165,7 @@ def _uses(catalog: Catalog, references: Items[Reference]) -> set[int | tuple[int
 
 def _target(item: CatalogObject, definition: Definition) -> DropTarget:
     """Return what is dropped together with an object that a definition of `item` uses."""
-    if definition.number:
-        return DropTarget(definition.part, item.oid, definition.number)
-    kind = "member" if isinstance(item, SchemaMember) else "type" if isinstance(item, Domain) else "relation"
-    return DropTarget(kind, item.oid)
+    return DropTarget(definition.part, item.oid, definition.number) if definition.number else DropTarget.of(item)
 
 
 class Removal:
@@ -237,7 +238,7 @@ class Removal:
                     yield DropTarget("relation", oid)
                 for constraint in relation.constraints:
                     yield DropTarget("constraint", relation.oid, constraint.oid)
-                yield from self._statistics(relation, None)
+                yield from self._attachments(relation, None)
                 for partition in relation.partitions:
                     yield DropTarget("relation", partition.table)
             elif isinstance(relation, Index):
@@ -280,7 +281,7 @@ class Removal:
             if not isinstance(table, Table):
                 return
             yield from self._owned(table.oid, item.part)
-            yield from self._statistics(table, item.part)
+            yield from self._attachments(table, item.part)
             for constraint in table.constraints:
                 if item.part in constraint.columns and constraint.kind != "x":
                     yield DropTarget("constraint", table.oid, constraint.oid)
@@ -305,9 +306,9 @@ class Removal:
             ):
                 yield DropTarget("relation", item.oid)
 
-    def _statistics(self, table: Table, column: int | None) -> Iterator[DropTarget]:
-        """Yield the statistics objects of a table, or those that read one of its columns."""
-        for item in [item for item in self.catalog.all_members(ExtendedStatistics) if item.table == table.oid]:
+    def _attachments(self, table: Table, column: int | None) -> Iterator[DropTarget]:
+        """Yield the schema members that are defined on a table, or those that read one of its columns."""
+        for item in self.catalog.attachments_of(table.oid):
             parts = [KeyPart(number=0, expression=text) for text in item.expressions]
             read = [partition_keys.part_columns(self.environment, table, part) for part in parts]
             if column is None or column in set(item.numbers).union(*read):
@@ -342,14 +343,8 @@ class Removal:
         match item.kind:
             case "schema":
                 for other in objects.values():
-                    if isinstance(other, Table | View | Sequence) and other.schema == item.oid:
-                        yield DropTarget("relation", other.oid)
-                    elif isinstance(other, UserType) and other.schema == item.oid:
-                        yield DropTarget("type", other.oid)
-                    elif isinstance(other, Extension) and other.schema == item.oid:
-                        yield DropTarget("extension", other.oid)
-                    elif isinstance(other, SchemaMember) and other.schema == item.oid:
-                        yield DropTarget("member", other.oid)
+                    if getattr(other, "schema", 0) == item.oid and not isinstance(other, Index):
+                        yield DropTarget.of(other)
             case "member" if isinstance(collation := objects[item.oid], Collation):
                 yield from self._collation_users(collation)
             case "type":
@@ -531,8 +526,6 @@ class Removal:
 
     def describe(self, item: DropTarget) -> str:
         """Describe an object for a message, such as "view v" or "constraint c on table t"."""
-        if item.kind == "schema":
-            return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
             if self.catalog.objects[item.oid].name == "vector":
@@ -545,26 +538,17 @@ class Removal:
             shown = ",".join([Types(self.catalog).name(oid) for oid in proc.argument_types])
             return f"function {quote_identifier(written_name(self.catalog, proc)[1])}({shown})"
         relation = self.catalog.objects[item.oid]
-        if isinstance(relation, UserType):
-            whole = describe_relation(self.environment, relation)
-            if isinstance(relation, Domain) and item.kind == "constraint":
-                name = next(each.name for each in relation.constraints if each.oid == item.part)
-                return f"constraint {quote_identifier(name)}"
-            if not isinstance(relation, CompositeType) or item.kind != "attribute":
-                return whole
+        whole = describe_relation(self.environment, relation)
+        if item.kind in _WHOLE_OBJECTS:
+            return whole
+        if isinstance(relation, Domain):
+            name = next(each.name for each in relation.constraints if each.oid == item.part)
+            return f"constraint {quote_identifier(name)}"
+        if isinstance(relation, CompositeType):
             return f"column {quote_identifier(relation.attributes[item.part - 1].name)} of composite {whole}"
-        if isinstance(relation, SchemaMember):
-            return describe_relation(self.environment, relation)
-        if isinstance(relation, Extension):
-            return f"extension {quote_identifier(relation.name)}"
         if isinstance(relation, Publication):
             entry = next(entry for entry in relation.tables if entry.oid == item.part)
-            table = describe_relation(self.environment, self.catalog.table(entry.table))
-            return f"publication of {table} in publication {quote_identifier(relation.name)}"
-        assert isinstance(relation, Relation)
-        whole = describe_relation(self.environment, relation)
-        if item.kind == "relation":
-            return whole
+            return f"publication of {describe_relation(self.environment, self.catalog.table(entry.table))} in {whole}"
         if item.kind == "constraint":
             return f"constraint {quote_identifier(self._constraint(item).name)} on {whole}"
         if item.kind == "policy":
@@ -649,7 +633,7 @@ class Removal:
         for item in self._chosen:
             if item.kind == "column" and not self._covered(item):
                 self._change_column(item, default=False)
-        gone = [item.oid for item in self._chosen if item.kind in ("relation", "schema", "type", "extension", "member")]
+        gone = [item.oid for item in self._chosen if item.kind in _WHOLE_OBJECTS]
         for oid in gone:
             index = draft.catalog.objects.get(oid)
             if isinstance(index, Index) and index.table not in gone:
@@ -737,27 +721,24 @@ class Removal:
         draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
 
 
-def describe_relation(
-    environment: DdlEnvironment,
-    relation: Relation | Schema | Database | Publication | UserType | Extension | SchemaMember,
-) -> str:
+def describe_relation(environment: DdlEnvironment, relation: CatalogObject) -> str:
     """Describe a relation or other catalog object for a message, such as "table t".
 
     The name is schema-qualified if the object is not visible in the search path.
     """
-    if isinstance(relation, Schema | Database | Publication | Extension):
-        return f"{type(relation).__name__.lower()} {quote_identifier(relation.name)}"
     catalog = environment.draft.catalog
     if isinstance(relation, SchemaMember):
         kind = "function" if isinstance(relation, Routine) else relation.kind_name
         return f"{kind} {member_name(catalog, relation, environment.context.search_path)}"
     if isinstance(relation, UserType):
         return f"type {Types(catalog).written(relation.oid, environment.context.search_path)}"
+    if not isinstance(relation, Relation):
+        return f"{relation.kind_name} {quote_identifier(relation.name)}"
     for name in environment.context.search_path:
         schema = catalog.schema(name)
         found = None if schema is None else catalog.relation(schema.oid, relation.name)
         if found is not None:
             if found.oid == relation.oid:
-                return f"{names.kind_name(relation)} {quote_identifier(relation.name)}"
+                return f"{relation.kind_name} {quote_identifier(relation.name)}"
             break
-    return f"{names.kind_name(relation)} {names.qualified(environment, relation)}"
+    return f"{relation.kind_name} {names.qualified(environment, relation)}"

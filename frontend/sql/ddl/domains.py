@@ -20,17 +20,20 @@ from frontend.sql.ddl import expressions, names, table_rewrite
 from frontend.sql.ddl.canonical import Word, canonical_text
 from frontend.sql.ddl.columns import refuse_unstorable, require_usage, resolve_collation
 from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.kinds import ObjectKind, implements
 from frontend.sql.ddl.user_types import require_free_name, require_type
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import ast
     from frontend.sql.parser.ast import Expression
 
 
+@executes(ast.CreateDomain)
 def create_domain(environment: DdlEnvironment, node: ast.CreateDomain) -> Steps:
     """Execute CREATE DOMAIN."""
     yield from ()
@@ -148,6 +151,7 @@ def with_comment(domain: Domain, name: str, text: str | None) -> Domain:
     return msgspec.structs.replace(domain, constraints=tuple(constraints))
 
 
+@executes(ast.AlterDomain)
 def alter_domain(environment: DdlEnvironment, node: ast.AlterDomain) -> Steps:
     """Execute ALTER DOMAIN, except for RENAME TO, OWNER TO and SET SCHEMA."""
     domain = require_domain(environment, node.names)
@@ -247,3 +251,10 @@ def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | N
                         column=column.name,
                     )
             yield []
+
+
+@implements("domain constraint")
+class _DomainConstraints(ObjectKind):
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        domain = require_domain(environment, node.names[:-1])
+        environment.draft.put(with_comment(domain, node.names[-1], node.text))

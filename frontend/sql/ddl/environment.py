@@ -47,6 +47,24 @@ def as_generator(function: Callable[Parameters, Result]) -> Callable[Parameters,
     return steps
 
 
+Executor = Callable[["DdlEnvironment", Any], Steps]
+Registered = TypeVar("Registered", bound=Executor)
+
+EXECUTORS: dict[type[ast.Statement], Executor] = {}
+"""The function for each type of DDL statement. It is complete when all modules of this package are imported."""
+
+
+def executes(*statements: type[ast.Statement]) -> Callable[[Registered], Registered]:
+    """Register the decorated function in `EXECUTORS`."""
+
+    def register(function: Registered) -> Registered:
+        assert EXECUTORS.keys().isdisjoint(statements)
+        EXECUTORS.update(dict.fromkeys(statements, function))
+        return function
+
+    return register
+
+
 class QueryRun(NamedTuple):
     """A running query: its output columns, and its rows in batches.
 

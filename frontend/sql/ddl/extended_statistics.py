@@ -6,18 +6,17 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from frontend.access.acl import owned_by
-from frontend.access.privileges import Principal, not_owner
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
-from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import MemberKind, implements, missing, skip_missing
 from frontend.sql.parser import ast
+from frontend.sql.parser.commands.statistics import AlterStatistics, CreateStatistics
 from frontend.sql.system_catalog.extended_statistics import KINDS
 from frontend.sql.system_catalog.relations import default_operator_class
-from storage.catalog.objects import ExtendedStatistics, Schema, Table
+from storage.catalog.objects import ExtendedStatistics, Table
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -28,8 +27,9 @@ DIMENSIONS_MAX = 8
 TARGET_MAX = 10_000
 
 
+@executes(CreateStatistics)
 @as_generator
-def create_statistics(environment: DdlEnvironment, node: ast.CreateStatistics) -> str:
+def create_statistics(environment: DdlEnvironment, node: CreateStatistics) -> str:
     """Execute CREATE STATISTICS."""
     table = names.require_relation(environment, node.relation)
     if not isinstance(table, Table):
@@ -112,71 +112,41 @@ def _new_name(environment: DdlEnvironment, table: Table, parts: Sequence[int | s
     )
 
 
-def copy_statistics(
-    environment: DdlEnvironment, source: int, table: Table, numbers: Mapping[int, int], *, with_comments: bool
-) -> None:
-    """Copy the statistics objects of the table with OID `source`, for LIKE. `numbers` maps the attribute numbers."""
-    draft = environment.draft
-    for item in [item for item in draft.catalog.all_members(ExtendedStatistics) if item.table == source]:
-        own = tuple([numbers[number] for number in item.numbers])
-        name = _new_name(environment, table, [*own, *item.expressions])
-        item = replace(item, comment=item.comment if with_comments else None, target=-1, numbers=own, table=table.oid)
-        draft.put(replace(item, oid=draft.new_oid(table.oid), name=name, schema=table.schema, owner=table.owner))
+@implements("statistics")
+class _Statistics(MemberKind[ExtendedStatistics]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> ExtendedStatistics:
+        catalog, context, name = environment.draft.catalog, environment.context, names.relation_name(parts)
+        for schema in filter(None, map(catalog.schema, [name.schema] if name.schema else context.search_path)):
+            context.principal.require_schema(schema, "U")
+            for found in catalog.members(ExtendedStatistics, schema.oid, name.name):
+                return found
+        raise missing("statistics object", parts)
+
+    def set_schema(self, environment: DdlEnvironment, node: ast.SetSchema) -> None:
+        item, schema = self.find_owned(environment, node.names), names.find_schema(environment, node.schema)
+        if schema.oid != item.schema:
+            self.move(environment, replace(item, schema=schema.oid))
+
+    def copy_like(
+        self, environment: DdlEnvironment, source: int, table: Table, numbers: Mapping[int, int], *, with_comments: bool
+    ) -> None:
+        draft = environment.draft
+        for item in [item for item in draft.catalog.all_members(ExtendedStatistics) if item.table == source]:
+            own = tuple([numbers[number] for number in item.numbers])
+            name = _new_name(environment, table, [*own, *item.expressions])
+            item = replace(
+                item, comment=item.comment if with_comments else None, target=-1, numbers=own, table=table.oid
+            )
+            draft.put(replace(item, oid=draft.new_oid(table.oid), name=name, schema=table.schema, owner=table.owner))
 
 
-def _owned(environment: DdlEnvironment, parts: Sequence[str], *, if_exists: bool = False) -> ExtendedStatistics | None:
-    """Return the statistics object with this name, which the current role must own."""
-    catalog, name = environment.draft.catalog, names.relation_name([*parts])
-    for schema in filter(None, map(catalog.schema, [name.schema] if name.schema else environment.context.search_path)):
-        environment.context.principal.require_schema(schema, "U")
-        for found in catalog.members(ExtendedStatistics, schema.oid, name.name):
-            if not environment.context.principal.owns(found):
-                raise not_owner("statistics object", found.name)
-            return found
-    if not if_exists:
-        raise SqlError("42704", f'statistics object "{".".join(parts)}" does not exist')
-    environment.context.notice("00000", f'statistics object "{".".join(parts)}" does not exist, skipping')
-    return None
-
-
+@executes(AlterStatistics)
 @as_generator
-def alter_statistics(environment: DdlEnvironment, node: ast.AlterStatistics) -> str:
-    """Execute ALTER STATISTICS."""
-    if node.target is not None and node.target < -1:
+def alter_statistics(environment: DdlEnvironment, node: AlterStatistics) -> str:
+    """Execute ALTER STATISTICS … SET STATISTICS."""
+    if node.target < -1:
         raise SqlError("22023", f"statistics target {node.target} is too low")
-    found = _owned(environment, node.names, if_exists=node.if_exists)
-    if found is None:
-        return "ALTER STATISTICS"
-    draft, principal = environment.draft, environment.context.principal
-    schema = draft.catalog.objects[found.schema] if node.schema is None else names.find_schema(environment, node.schema)
-    assert isinstance(schema, Schema)
-    if node.target is not None:
-        draft.put(replace(found, target=min(node.target, TARGET_MAX)))
-    elif node.owner is not None:
-        owner = names.resolve_role(environment, node.owner).oid
-        if owner != found.owner and not principal.is_superuser:
-            names.require_settable(environment, owner)
-            Principal(principal.catalog, owner).require_schema(schema, "C")
-        draft.put(owned_by(found, owner))
-    elif node.new_name is not None or schema.oid != found.schema:
-        name = node.new_name or found.name
-        principal.require_schema(schema, "C")
-        if draft.catalog.members(ExtendedStatistics, schema.oid, name):
-            raise SqlError("42710", f'statistics object "{name}" already exists in schema "{schema.name}"')
-        draft.put(replace(found, name=name, schema=schema.oid))
+    with skip_missing(environment, node.if_exists):
+        found = _Statistics("statistics").find_owned(environment, node.names)
+        environment.draft.put(replace(found, target=min(node.target, TARGET_MAX)))
     return "ALTER STATISTICS"
-
-
-def comment(environment: DdlEnvironment, parts: Sequence[str], text: str | None) -> None:
-    """Execute COMMENT ON STATISTICS."""
-    found = _owned(environment, parts)
-    assert found is not None
-    environment.draft.put(replace(found, comment=text))
-
-
-def drop_statistics(environment: DdlEnvironment, node: ast.Drop) -> None:
-    """Execute DROP STATISTICS."""
-    removal = Removal(environment, cascade=node.cascade)
-    for found in filter(None, [_owned(environment, parts, if_exists=node.if_exists) for parts in node.objects]):
-        removal.add(DropTarget("member", found.oid))
-    removal.run()

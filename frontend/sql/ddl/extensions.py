@@ -16,8 +16,8 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names, privileges, user_types, views
-from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import RecordKind, implements
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from frontend.sql.system_catalog.initial_objects import PLPGSQL
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps
 
 
+@executes(ast.CreateExtension)
 def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> Steps:
     """Execute CREATE EXTENSION."""
     catalog, context = environment.draft.catalog, environment.context
@@ -114,6 +115,7 @@ def require_extension(environment: DdlEnvironment, name: str) -> Extension:
     return found
 
 
+@executes(ast.AlterExtension)
 @as_generator
 def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> str:
     """Execute ALTER EXTENSION … UPDATE or SET SCHEMA."""
@@ -138,28 +140,17 @@ def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> st
     return "ALTER EXTENSION"
 
 
-def drop_extensions(environment: DdlEnvironment, node: ast.Drop) -> None:
-    """Execute DROP EXTENSION."""
-    removal = Removal(environment, cascade=node.cascade)
-    for (name,) in node.objects:
-        if name == PLPGSQL.name:
-            raise unsupported(f"dropping the extension {name}")
-        if node.if_exists and name not in environment.draft.catalog.extensions:
-            environment.context.notice("00000", f'extension "{name}" does not exist, skipping')
-            continue
-        extension = require_extension(environment, name)
-        names.require_owner(environment, extension)
-        removal.add(DropTarget("extension", extension.oid))
-    removal.run()
+@implements("extension")
+class _Extensions(RecordKind[Extension]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> Extension:
+        return require_extension(environment, parts[-1])
 
+    def find_droppable(self, environment: DdlEnvironment, parts: list[str], node: ast.Drop) -> Extension:
+        if parts == [PLPGSQL.name]:
+            raise unsupported(f"dropping the extension {PLPGSQL.name}")
+        return super().find_droppable(environment, parts, node)
 
-def comment(environment: DdlEnvironment, name: str, text: str | None) -> None:
-    """Execute COMMENT ON EXTENSION.
-
-    Setting the standard comment of plpgsql is a no-op, because dumps of older PostgreSQL releases contain it.
-    """
-    if name == PLPGSQL.name and text == PLPGSQL.comment:
-        return
-    extension = require_extension(environment, name)
-    names.require_owner(environment, extension)
-    environment.draft.put(msgspec.structs.replace(extension, comment=text))
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        # Dumps of older PostgreSQL releases set the standard comment of plpgsql.
+        if node.names != [PLPGSQL.name] or node.text != PLPGSQL.comment:
+            super().comment(environment, node)

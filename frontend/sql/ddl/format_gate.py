@@ -19,6 +19,7 @@ from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     C_LOCALE,
+    TRAITS,
     CatalogObject,
     Column,
     CompositeType,
@@ -27,7 +28,6 @@ from storage.catalog.objects import (
     Extension,
     Index,
     KeyPart,
-    SchemaMember,
     Table,
     View,
 )
@@ -39,10 +39,11 @@ _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 
 def required_format(item: CatalogObject) -> int:
     """Return the oldest record format that has everything in a record."""
+    oldest = TRAITS[type(item)].record_format
     has_references = any(SEPARATOR in each.stored for each in definitions_of(item))
     if has_references or (isinstance(item, Index) and item.has_entry_lists):
-        return 4
-    return 2 if _needs_format_2(item) else 1
+        return max(oldest, 4)
+    return max(oldest, 2 if _needs_format_2(item) else 1)
 
 
 def uses_format(catalog: Catalog, record_format: int) -> bool:
@@ -70,7 +71,7 @@ def _needs_format_2(item: CatalogObject) -> bool:
             return _is_new_type(item.oid) or item.collation not in (0, *C_COLLATIONS)
         case Extension():
             return any(_is_new_type(each.oid) for each in item.types)
-    return isinstance(item, SchemaMember)
+    return False
 
 
 def _is_new_column(column: Column | KeyPart) -> bool:

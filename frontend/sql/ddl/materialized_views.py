@@ -20,17 +20,19 @@ from frontend.sql.binder.definitions import parse_query, stored_tree
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.environment import executes
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options
 from frontend.sql.ddl.table_rewrite import RowSink, as_owner, while_rewriting
 from frontend.sql.ddl.tables import query_columns
 from frontend.sql.executor.state import Sleep
+from frontend.sql.parser import ast
 from storage.catalog.objects import MaterializedView, Table, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps
-    from frontend.sql.parser import ast
 
 
+@executes(ast.CreateMaterializedView)
 def create_materialized_view(environment: DdlEnvironment, node: ast.CreateMaterializedView) -> Steps:
     """Execute CREATE MATERIALIZED VIEW. If the view is populated, the command tag is "SELECT <row count>"."""
     query = expressions.bind_view(environment, node.query)
@@ -71,6 +73,7 @@ def create_materialized_view(environment: DdlEnvironment, node: ast.CreateMateri
     return f"SELECT {count}"
 
 
+@executes(ast.RefreshMaterializedView)
 def refresh_materialized_view(environment: DdlEnvironment, node: ast.RefreshMaterializedView) -> Steps:
     """Execute REFRESH MATERIALIZED VIEW [CONCURRENTLY] [WITH NO DATA]."""
     found = names.require_relation(environment, node.relation)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from frontend.access.memberships import can_set_role
-from frontend.access.privileges import restricted
+from frontend.access.privileges import not_owner, restricted
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import split_identifiers
@@ -19,13 +19,15 @@ from storage.catalog.objects import (
     CatalogObject,
     Column,
     Constraint,
+    Database,
     Index,
     MaterializedView,
     Relation,
     Role,
     Schema,
-    Sequence,
+    SchemaMember,
     Table,
+    UserType,
     View,
     is_temporary,
 )
@@ -38,23 +40,10 @@ if TYPE_CHECKING:
 
 NAME_BYTES_MAX = 63
 
-KIND_NAMES: dict[type[Relation], str] = {
-    Table: "table",
-    MaterializedView: "materialized view",
-    View: "view",
-    Index: "index",
-    Sequence: "sequence",
-}
-
-
-def kind_name(item: Relation) -> str:
-    """Return the relation's kind as it appears in messages, such as "materialized view"."""
-    return KIND_NAMES[type(item)]
-
 
 def unsupported_detail(item: Relation) -> str:
     """Return the detail of an error for an operation that does not apply to the relation's kind."""
-    return f"This operation is not supported for {kind_name(item)}{'es' if isinstance(item, Index) else 's'}."
+    return f"This operation is not supported for {item.kind_name}{'es' if isinstance(item, Index) else 's'}."
 
 
 def written(name: ast.RelationName) -> str:
@@ -148,6 +137,14 @@ def temporary_schema(environment: DdlEnvironment) -> Schema:
         name = f"pg_temp_{context.backend_pid}"
         found = Schema(oid=draft.new_oid(FIRST_TEMPORARY_OID), name=name, database=draft.catalog.database_oid)
         draft.put(found)
+    return found
+
+
+def find_database(environment: DdlEnvironment, name: str) -> Database:
+    """Return the database with this name. Raise 3D000 if it does not exist."""
+    found = environment.draft.catalog.database_named(name)
+    if found is None:
+        raise SqlError("3D000", f'database "{name}" does not exist')
     return found
 
 
@@ -269,8 +266,8 @@ def require_no_type(environment: DdlEnvironment, schema: int, name: str) -> None
         raise SqlError("42710", f'type "{name}" already exists', hint=hint)
 
 
-def schema_of(environment: DdlEnvironment, item: Relation) -> Schema:
-    """Return the schema that contains the relation."""
+def schema_of(environment: DdlEnvironment, item: Relation | UserType | SchemaMember) -> Schema:
+    """Return the schema that contains the object."""
     found = environment.draft.catalog.objects[item.schema]
     assert isinstance(found, Schema)
     return found
@@ -336,6 +333,12 @@ def current_role_oid(environment: DdlEnvironment) -> int:
 def require_owner(environment: DdlEnvironment, item: CatalogObject) -> None:
     """Raise 42501 unless the current role has the privileges of the object's owner."""
     environment.context.principal.require_owner(item)
+
+
+def require_owner_of_part(environment: DdlEnvironment, relation: Relation) -> None:
+    """Raise 42501 unless the current role owns the relation, with the message for a column, trigger or other part."""
+    if not environment.context.principal.owns(relation):
+        raise not_owner("relation", relation.name)
 
 
 def require_settable(environment: DdlEnvironment, role: int) -> None:

@@ -7,36 +7,35 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, acl_kind, owned_by, revoked
+from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, owned_by, revoked
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import default_privileges, names, role_grants
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.publications import change_publication_owner
+from frontend.sql.parser import ast
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     FIRST_USER_OID,
+    TRAITS,
     CatalogObject,
     Database,
+    Extension,
     Index,
     Policy,
     Publication,
     Role,
-    Schema,
-    SchemaMember,
-    Sequence,
     Table,
-    UserType,
     View,
 )
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import ast
 
 
+@executes(ast.ReassignOwned)
 @as_generator
 def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
     """Execute REASSIGN OWNED BY … TO …."""
@@ -56,6 +55,7 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
     return "REASSIGN OWNED"
 
 
+@executes(ast.DropOwned)
 @as_generator
 def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
     """Execute DROP OWNED: drop the objects that the roles own, and revoke the privileges granted to them."""
@@ -63,16 +63,10 @@ def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
     removal = Removal(environment, cascade=node.cascade)
     for item in _objects(environment):
         if item.owner in old:
-            if isinstance(item, Schema):
-                removal.add(DropTarget("schema", item.oid))
-            elif isinstance(item, Table | View | Sequence):
-                removal.add(DropTarget("relation", item.oid))
-            elif isinstance(item, UserType):
-                removal.add(DropTarget("type", item.oid))
-            elif isinstance(item, SchemaMember):
-                removal.add(DropTarget("member", item.oid))
-            elif isinstance(item, Publication):
+            if isinstance(item, Publication):
                 environment.draft.drop(item.oid)
+            elif not isinstance(item, Index | Extension | Database):
+                removal.add(DropTarget.of(item))
     removal.run()
     environment.draft.put(*[_without(item, old, environment) for item in _objects(environment)])
     for role in old:
@@ -117,7 +111,7 @@ def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnviro
         return acl
 
     if item.acl and item.owner not in roles:
-        item = msgspec.structs.replace(item, acl=kept(item.acl, acl_kind(item)))
+        item = msgspec.structs.replace(item, acl=kept(item.acl, TRAITS[type(item)].acl_kind))
     if isinstance(item, Table | View):
         columns = tuple(
             [
@@ -155,7 +149,7 @@ def _policies(table: Table, roles: Collection[int]) -> tuple[Policy, ...]:
 def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
     """Yield a line of DROP ROLE's error detail for each dependency on the role."""
     for item in _objects(environment):
-        described = describe_relation(environment, item)  # type: ignore[arg-type]
+        described = describe_relation(environment, item)
         if item.owner == role and not isinstance(item, Index):
             yield f"owner of {described}"
         elif _mentions(item.acl, role):

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.definitions import range_name, stored_expression
@@ -24,7 +23,8 @@ from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBin
 from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import canonical_text, spell_out
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import ObjectKind, implements, missing_on_relation, skip_missing
 from frontend.sql.ddl.view_text import qualify_expression
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.parser import ast
@@ -68,6 +68,7 @@ class _Reference(NamedTuple):
 # ── statements ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@executes(ast.CreatePolicy)
 @as_generator
 def create_policy(environment: DdlEnvironment, node: ast.CreatePolicy) -> str:
     """Execute CREATE POLICY."""
@@ -95,6 +96,7 @@ def create_policy(environment: DdlEnvironment, node: ast.CreatePolicy) -> str:
     return "CREATE POLICY"
 
 
+@executes(ast.AlterPolicy)
 @as_generator
 def alter_policy(environment: DdlEnvironment, node: ast.AlterPolicy) -> str:
     """Execute ALTER POLICY … TO, USING, WITH CHECK. Omitted clauses keep their current values."""
@@ -124,23 +126,36 @@ def alter_policy(environment: DdlEnvironment, node: ast.AlterPolicy) -> str:
     return "ALTER POLICY"
 
 
-def rename_policy(environment: DdlEnvironment, node: ast.Rename) -> str:
-    """Execute ALTER POLICY … RENAME TO."""
-    assert node.relation is not None
-    table = _table(environment, node.relation)
-    if any(policy.name == node.new_name for policy in table.policies):
-        raise SqlError("42710", f'policy "{node.new_name}" for table "{table.name}" already exists')
-    policy = require_policy(table, node.object or "")
-    replace_policy(environment, table, msgspec.structs.replace(policy, name=node.new_name))
-    return "ALTER POLICY"
+@implements("policy")
+class _Policies(ObjectKind):
+    def drop(self, environment: DdlEnvironment, node: ast.Drop) -> None:
+        (parts,) = node.objects
+        with skip_missing(environment, node.if_exists):
+            relation = names.require_relation(environment, names.relation_name(parts[:-1]))
+            if node.if_exists and not any(policy.name == parts[-1] for policy in getattr(relation, "policies", ())):
+                raise missing_on_relation(node)
+            _drop_policy(environment, parts)
+
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        assert node.relation is not None
+        table = _table(environment, node.relation)
+        if any(policy.name == node.new_name for policy in table.policies):
+            raise SqlError("42710", f'policy "{node.new_name}" for table "{table.name}" already exists')
+        policy = require_policy(table, node.object or "")
+        replace_policy(environment, table, msgspec.structs.replace(policy, name=node.new_name))
+
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        table = names.require_table(environment, names.relation_name(node.names[:-1]))
+        names.require_owner_of_part(environment, table)
+        policy = require_policy(table, node.names[-1])
+        replace_policy(environment, table, msgspec.structs.replace(policy, comment=node.text))
 
 
-def drop_policy(environment: DdlEnvironment, parts: list[str]) -> None:
+def _drop_policy(environment: DdlEnvironment, parts: list[str]) -> None:
     """Execute DROP POLICY. `parts` is the table's dotted name followed by the policy name."""
     table = names.require_table(environment, names.relation_name(parts[:-1]))
     policy = require_policy(table, parts[-1])
-    if not environment.context.principal.owns(table):
-        raise not_owner("relation", table.name)
+    names.require_owner_of_part(environment, table)
     _put(environment, table, [item for item in table.policies if item.oid != policy.oid])
 
 

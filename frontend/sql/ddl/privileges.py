@@ -38,15 +38,14 @@ from frontend.builtin.procs import QUALIFIED_PROCS, all_procs
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.databases import find_database
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.routine_names import KINDS, find_function
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import BuiltinAcl, Domain, Index, Routine, Schema, Sequence, Table, UserType, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
-    from frontend.sql.parser import ast
 
 LABEL_CHARACTERS_MAX = 2**20
 """Bounds the time for decoding a security label, which cannot yield."""
@@ -103,6 +102,7 @@ class Change(NamedTuple):
     letters: frozenset[str] | None = None
 
 
+@executes(ast.Grant)
 @as_generator
 def grant(environment: DdlEnvironment, node: ast.Grant) -> str:
     """Execute GRANT … ON … TO or REVOKE … ON … FROM."""
@@ -125,6 +125,7 @@ def grant(environment: DdlEnvironment, node: ast.Grant) -> str:
     return "GRANT" if node.grant else "REVOKE"
 
 
+@executes(ast.SecurityLabel)
 def set_history_label(environment: DdlEnvironment, node: ast.SecurityLabel) -> Steps:
     """Execute SECURITY LABEL FOR boreal, which replaces a relation's HISTORY grants.
 
@@ -134,7 +135,7 @@ def set_history_label(environment: DdlEnvironment, node: ast.SecurityLabel) -> S
     """
     names.refuse_system_relation(environment, names.relation_name(node.names), "SECURITY LABEL")
     relation = names.require_relation(environment, names.relation_name(node.names))
-    if names.kind_name(relation) != node.kind:
+    if relation.kind_name != node.kind:
         raise names.not_a(relation, node.kind)
     assert isinstance(relation, Table | View)
     names.require_owner(environment, relation)
@@ -472,10 +473,10 @@ def _schema(environment: DdlEnvironment, builtins: BuiltinAcls, name: str) -> Ta
 
 
 def _database(environment: DdlEnvironment, name: str) -> Target:
-    database = find_database(environment, name)
+    database = names.find_database(environment, name)
 
     def store(acl: Acl) -> None:
-        environment.draft.put(msgspec.structs.replace(find_database(environment, name), acl=acl))
+        environment.draft.put(msgspec.structs.replace(names.find_database(environment, name), acl=acl))
 
     return Target(access_of(database), "database", name, store)
 
@@ -491,7 +492,6 @@ def _function(
 
 
 def _type(environment: DdlEnvironment, builtins: BuiltinAcls, parts: list[str], *, domain: bool = False) -> Target:
-    from frontend.sql.parser import ast
 
     types = Types(environment.draft.catalog)
     oid, _ = types.resolve(ast.TypeName(names=parts), environment.context.search_path)

@@ -23,7 +23,8 @@ from frontend.sql.compiler.row_functions import row_test
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import canonical_text
 from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import RecordKind, implements, missing
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
@@ -58,6 +59,7 @@ class _Named(NamedTuple):
 # ── statements ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@executes(ast.CreatePublication)
 @as_generator
 def create_publication(environment: DdlEnvironment, node: ast.CreatePublication) -> str:
     """Execute CREATE PUBLICATION."""
@@ -84,6 +86,7 @@ def create_publication(environment: DdlEnvironment, node: ast.CreatePublication)
     return "CREATE PUBLICATION"
 
 
+@executes(ast.AlterPublication)
 @as_generator
 def alter_publication(environment: DdlEnvironment, node: ast.AlterPublication) -> str:
     """Execute ALTER PUBLICATION … ADD, SET, DROP or SET (options)."""
@@ -128,19 +131,21 @@ def _put(environment: DdlEnvironment, publication: Publication) -> None:
     environment.draft.put(publication)
 
 
-def rename_publication(environment: DdlEnvironment, name: str, new_name: str) -> None:
-    """Execute ALTER PUBLICATION … RENAME TO."""
-    publication = require_publication(environment, name)
-    _require_free(environment, new_name)
-    names.require_owner(environment, publication)
-    environment.draft.put(msgspec.structs.replace(publication, name=new_name))
+@implements("publication")
+class _Publications(RecordKind[Publication]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> Publication:
+        return require_publication(environment, parts[-1])
 
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        publication = self.find(environment, node.names)
+        _require_free(environment, node.new_name)
+        names.require_owner(environment, publication)
+        environment.draft.put(msgspec.structs.replace(publication, name=node.new_name))
 
-def set_owner(environment: DdlEnvironment, name: str, role: ast.RoleName) -> None:
-    """Execute ALTER PUBLICATION … OWNER TO."""
-    owner = names.resolve_role(environment, role).oid
-    publication = require_publication(environment, name)
-    change_publication_owner(environment, publication, owner)
+    def set_owner(self, environment: DdlEnvironment, node: ast.SetOwner) -> None:
+        owner = names.resolve_role(environment, node.role).oid
+        publication = self.find(environment, node.names)
+        change_publication_owner(environment, publication, owner)
 
 
 def change_publication_owner(environment: DdlEnvironment, publication: Publication, owner: int) -> None:
@@ -168,33 +173,14 @@ def change_publication_owner(environment: DdlEnvironment, publication: Publicati
     environment.draft.put(owned_by(publication, owner))
 
 
-def drop_publications(environment: DdlEnvironment, node: ast.Drop) -> None:
-    """Execute DROP PUBLICATION. No other object can depend on a publication."""
-    found = []
-    for (name,) in node.objects:
-        publication = environment.draft.catalog.publication(name)
-        if publication is None:
-            if not node.if_exists:
-                raise _missing(name)
-            environment.context.notice("00000", f'publication "{name}" does not exist, skipping')
-            continue
-        names.require_owner(environment, publication)
-        found.append(publication.oid)
-    environment.draft.drop(*found)
-
-
 # ── helpers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _missing(name: str) -> SqlError:
-    return SqlError("42704", f'publication "{name}" does not exist')
 
 
 def require_publication(environment: DdlEnvironment, name: str) -> Publication:
     """Return the publication with this name. Raise 42704 if there is none."""
     found = environment.draft.catalog.publication(name)
     if found is None:
-        raise _missing(name)
+        raise missing("publication", [name])
     return found
 
 
@@ -349,9 +335,9 @@ def _with_tables(
             message = f'relation "{relation.name}" is already member of publication "{publication.name}"'
             raise SqlError("42710", message)
         if not isinstance(relation, Table):
-            raise _not_publishable(relation.name, f"{names.kind_name(relation)}s")
+            raise _not_publishable(relation.name, f"{relation.kind_name}s")
         if not is_publishable(relation):
-            kind = names.kind_name(relation)
+            kind = relation.kind_name
             if kind == "table":
                 kind = "temporary table" if is_temporary(relation.oid) else "unlogged table"
             raise _not_publishable(relation.name, f"{kind}s")

@@ -11,8 +11,9 @@ from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.columns import require_usage, resolve_collation
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.user_types import require_free_name
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
@@ -23,12 +24,12 @@ from storage.catalog.objects import Schema, UserMultirange, UserRange
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import ast
     from frontend.sql.parser.ast import TypeName
 
 _OPTIONS = ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")
 
 
+@executes(ast.CreateRange)
 @as_generator
 def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
     """Execute CREATE TYPE … AS RANGE (…)."""

@@ -17,9 +17,11 @@ import msgspec
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names, partitions, table_rewrite
+from frontend.sql.ddl.environment import executes
 from frontend.sql.ddl.indexes import rebuild_index
 from frontend.sql.ddl.storage_options import own_index, require_valid
 from frontend.sql.ddl.utility_options import boolean_option
+from frontend.sql.parser import ast
 from frontend.types.collations import with_version
 from storage.catalog.objects import Column, Index, KeyPart, Table
 from storage.catalog.partitions import subtree
@@ -28,12 +30,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import ast
     from frontend.sql.parser.ast import Option
 
 WithLocale = TypeVar("WithLocale", Column, KeyPart)
 
 
+@executes(ast.Reindex)
 def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
     """Execute REINDEX."""
     for option in node.options:
@@ -123,6 +125,7 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
             yield from rebuild_index(environment, index.oid, concurrently=node.concurrently)
 
 
+@executes(ast.Cluster)
 def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:
     """Execute CLUSTER."""
     _check_verbose(node.options)

@@ -15,13 +15,13 @@ import msgspec
 from frontend.access.memberships import best_grantor, has_privileges_of, is_admin_of, is_superuser, roles_of
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.parser import ast
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OWNER_ROLE_OID, Membership, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import ast
     from frontend.sql.parser.ast import Option
 
 
@@ -43,6 +43,7 @@ class Grant(NamedTuple):
     membership: Membership
 
 
+@executes(ast.GrantRole)
 @as_generator
 def grant_role(environment: DdlEnvironment, node: ast.GrantRole) -> str:
     """Execute GRANT role TO role or REVOKE role FROM role."""

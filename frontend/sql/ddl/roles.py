@@ -17,8 +17,8 @@ from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import DPU_PER_MINUTE, definitions
 from frontend.sql.ddl import names, role_grants
-from frontend.sql.ddl.databases import find_database
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import ObjectKind, implements
 from frontend.sql.ddl.setting_values import changed_settings, written_value
 from frontend.sql.parser import ast
 from frontend.types.catalog_timestamps import to_catalog_timestamp
@@ -70,6 +70,7 @@ class _Fields(TypedDict, total=False):
     valid_until: str | None
 
 
+@executes(ast.CreateRole)
 @as_generator
 def create_role(environment: DdlEnvironment, node: ast.CreateRole) -> str:
     """Execute CREATE ROLE, USER or GROUP."""
@@ -180,6 +181,7 @@ def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> 
     return str(make_verifier(password))
 
 
+@executes(ast.AlterRole)
 @as_generator
 def alter_role(environment: DdlEnvironment, node: ast.AlterRole) -> str:
     """Execute ALTER ROLE with options, or ALTER GROUP … ADD | DROP USER."""
@@ -202,6 +204,7 @@ def alter_role(environment: DdlEnvironment, node: ast.AlterRole) -> str:
     return "ALTER ROLE"
 
 
+@executes(ast.IamGrant)
 @as_generator
 def iam_grant(environment: DdlEnvironment, node: ast.IamGrant) -> str:
     """Execute AWS IAM GRANT or REVOKE, which allows or forbids an IAM principal to log in as a role.
@@ -282,11 +285,12 @@ def require_administrator(environment: DdlEnvironment, role: Role, verb: str) ->
         raise _denied(f"{verb} role", _administrators_only(verb, role))
 
 
+@executes(ast.AlterRoleSetting)
 @as_generator
 def alter_role_setting(environment: DdlEnvironment, node: ast.AlterRoleSetting) -> str:
     """Execute ALTER ROLE … SET | RESET, which changes the initial session settings of one role or of all."""
     draft = environment.draft
-    database = None if node.database is None else find_database(environment, node.database)
+    database = None if node.database is None else names.find_database(environment, node.database)
     if node.role is None:
         if database is not None:
             names.require_owner(environment, database)
@@ -329,6 +333,7 @@ def _changed_role_settings(environment: DdlEnvironment, role: Role, change: ast.
     return settings
 
 
+@executes(ast.DropRole)
 @as_generator
 def drop_role(environment: DdlEnvironment, node: ast.DropRole) -> str:
     """Execute DROP ROLE. Raise 2BP01 if the role still owns objects or holds privileges."""
@@ -377,3 +382,36 @@ def _uses(environment: DdlEnvironment, role: Role) -> list[str]:
         member, group = catalog.objects[grant.member].name, catalog.objects[grant.membership.role].name
         lines.append(f"privileges for membership of role {member} in role {group}")
     return lines
+
+
+@implements("role")
+class _Roles(ObjectKind):
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        role = names.require_role(environment, node.names[-1])
+        if role.oid == environment.context.session_role_oid:
+            raise SqlError("0A000", "session user cannot be renamed")
+        if role.oid == environment.context.role_oid:
+            raise SqlError("0A000", "current user cannot be renamed")
+        check_role_name(role.name)
+        check_role_name(node.new_name)
+        if environment.draft.catalog.role(node.new_name) is not None:
+            raise SqlError("42710", f'role "{node.new_name}" already exists')
+        require_administrator(environment, role, "rename")
+        environment.draft.put(msgspec.structs.replace(role, name=node.new_name))
+
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        role = names.require_role(environment, node.names[-1])
+        _require_may_comment(environment, role)
+        environment.draft.put(msgspec.structs.replace(role, comment=node.text))
+
+
+def _require_may_comment(environment: DdlEnvironment, role: Role) -> None:
+    catalog, current = environment.draft.catalog, environment.context.role_oid
+    if is_superuser(catalog, current):
+        return
+    if role.superuser:
+        raise SqlError("42501", "permission denied", detail="The current user must have the SUPERUSER attribute.")
+    asking = catalog.objects.get(current)
+    if not (isinstance(asking, Role) and asking.create_role and is_admin_of(catalog, current, role.oid)):
+        detail = f'The current user must have the ADMIN option on role "{role.name}".'
+        raise SqlError("42501", "permission denied", detail=detail)

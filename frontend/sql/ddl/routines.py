@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec.structs import replace
 
-from frontend.access.acl import owned_by
-from frontend.access.privileges import Principal
 from frontend.builtin.lookup import variadic_element
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, definitions, parse_boolean
@@ -21,14 +19,15 @@ from frontend.sql.ddl import expressions, names, standard_bodies
 from frontend.sql.ddl.columns import require_usage
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import ObjectKind, change_member_owner, implements
 from frontend.sql.ddl.routine_names import find_function, missing_part, require_routine, shown_signature
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
-from storage.catalog.objects import Parameter, Routine, Schema, is_temporary
+from storage.catalog.objects import Parameter, Routine, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -58,6 +57,7 @@ def language_error(language: str) -> SqlError:
     return SqlError("42704", f'language "{language}" does not exist')
 
 
+@executes(ast.CreateRoutine)
 @as_generator
 def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
     """Execute CREATE FUNCTION or CREATE PROCEDURE."""
@@ -328,24 +328,20 @@ def _check_body(environment: DdlEnvironment, routine: Routine, position: int) ->
 # ── existing routines ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@executes(ast.AlterRoutine)
 @as_generator
 def alter_routine(environment: DdlEnvironment, node: ast.AlterRoutine) -> str:
     """Execute ALTER FUNCTION, PROCEDURE, ROUTINE or AGGREGATE."""
     routine = require_routine(environment, node.kind, node.signature, "ALTER")
     draft, principal = environment.draft, environment.context.principal
-    schema = draft.catalog.objects[routine.schema]
-    assert isinstance(schema, Schema)
+    schema = names.schema_of(environment, routine)
     if node.clauses is not None:
         if routine.kind == "a":
             raise SqlError("42809", f'"{".".join(node.signature.names)}" is an aggregate function')
         options = _options(node.clauses, is_procedure=routine.kind == "p")
         draft.put(_with_clauses(environment, routine, options, node.clauses))
     elif node.owner is not None:
-        owner = names.resolve_role(environment, node.owner).oid
-        if owner != routine.owner and not principal.is_superuser:
-            names.require_settable(environment, owner)
-            Principal(principal.catalog, owner).require_schema(schema, "C")
-        draft.put(owned_by(routine, owner))
+        change_member_owner(environment, routine, node.owner)
     elif node.schema != schema.name:
         target = schema if node.schema is None else names.find_schema(environment, node.schema)
         principal.require_schema(target, "C")
@@ -360,30 +356,31 @@ def alter_routine(environment: DdlEnvironment, node: ast.AlterRoutine) -> str:
     return f"ALTER {node.kind.upper()}"
 
 
-def comment(environment: DdlEnvironment, kind: str, signature: ast.FunctionSignature, text: str | None) -> None:
-    """Execute COMMENT ON FUNCTION, PROCEDURE, ROUTINE or AGGREGATE."""
-    environment.draft.put(replace(require_routine(environment, kind, signature, "COMMENT"), comment=text))
+@implements("function", "procedure", "routine", "aggregate")
+class _Routines(ObjectKind):
+    def drop(self, environment: DdlEnvironment, node: ast.Drop) -> None:
+        removal, catalog = Removal(environment, cascade=node.cascade), environment.draft.catalog
+        for signature in node.functions:
+            if node.if_exists and (missing := missing_part(environment, node.kind, signature)) is not None:
+                environment.context.notice("00000", f"{missing} does not exist, skipping")
+                continue
+            proc = find_function(environment, node.kind, signature)
+            routine = catalog.objects.get(proc.oid)
+            if node.kind == "function" and proc.kind == "a":
+                hint = "Use DROP AGGREGATE to drop aggregate functions."
+                raise SqlError("42809", f'"{".".join(signature.names)}" is an aggregate function', hint=hint)
+            if not isinstance(routine, Routine):
+                extension = proc.name.rpartition(".")[0]
+                reason = f"extension {extension} requires it" if extension else "it is required by the database system"
+                shown = removal.describe(DropTarget("function", 0, proc.oid))
+                hint_text = f"You can drop extension {extension} instead." if extension else None
+                raise SqlError("2BP01", f"cannot drop {shown} because {reason}", hint=hint_text)
+            if not environment.context.principal.owns(catalog.objects[routine.schema]):
+                names.require_owner(environment, routine)
+            removal.add(DropTarget.of(routine))
+        removal.run()
 
-
-def drop_routines(environment: DdlEnvironment, node: ast.Drop) -> None:
-    """Execute DROP FUNCTION, PROCEDURE, ROUTINE or AGGREGATE."""
-    removal, catalog = Removal(environment, cascade=node.cascade), environment.draft.catalog
-    for signature in node.functions:
-        if node.if_exists and (missing := missing_part(environment, node.kind, signature)) is not None:
-            environment.context.notice("00000", f"{missing} does not exist, skipping")
-            continue
-        proc = find_function(environment, node.kind, signature)
-        routine = catalog.objects.get(proc.oid)
-        if node.kind == "function" and proc.kind == "a":
-            hint = "Use DROP AGGREGATE to drop aggregate functions."
-            raise SqlError("42809", f'"{".".join(signature.names)}" is an aggregate function', hint=hint)
-        if not isinstance(routine, Routine):
-            extension = proc.name.rpartition(".")[0]
-            reason = f"extension {extension} requires it" if extension else "it is required by the database system"
-            shown = removal.describe(DropTarget("function", 0, proc.oid))
-            hint_text = f"You can drop extension {extension} instead." if extension else None
-            raise SqlError("2BP01", f"cannot drop {shown} because {reason}", hint=hint_text)
-        if not environment.context.principal.owns(catalog.objects[routine.schema]):
-            names.require_owner(environment, routine)
-        removal.add(DropTarget("member", routine.oid))
-    removal.run()
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        assert node.function is not None
+        routine = require_routine(environment, node.kind, node.function, "COMMENT")
+        environment.draft.put(replace(routine, comment=node.text))

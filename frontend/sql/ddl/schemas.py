@@ -1,4 +1,4 @@
-"""CREATE SCHEMA. Its schema elements run as separate statements in the new schema."""
+"""CREATE, ALTER and DROP SCHEMA. The elements of CREATE SCHEMA run as separate statements in the new schema."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from frontend.access.acl import owned_by
 from frontend.builtin.keywords import quote_identifier
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import steps_as
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.kinds import RecordKind, implements
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
-from storage.catalog.objects import Schema
+from storage.catalog.objects import Schema, is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,12 +37,7 @@ def create_schema(
     name = node.name if node.name is not None else environment.draft.catalog.objects[owner].name
     environment.context.principal.require_database("C")
     names.require_settable(environment, owner)
-    if name.startswith("pg_"):
-        raise SqlError(
-            "42939",
-            f'unacceptable schema name "{name}"',
-            detail='The prefix "pg_" is reserved for system schemas.',
-        )
+    _check_name(name)
     if environment.draft.catalog.schema(name) is not None or name in registry.SYSTEM_SCHEMAS:
         if not node.if_not_exists:
             raise SqlError("42P06", f'schema "{name}" already exists')
@@ -93,3 +90,44 @@ def _inside(element: ast.Statement, schema: str) -> ast.Statement:
     if isinstance(element, ast.Grant):
         return element
     raise SqlError("0A000", "this kind of schema element is not supported")
+
+
+def _check_name(name: str) -> None:
+    if name.startswith("pg_"):
+        raise SqlError(
+            "42939",
+            f'unacceptable schema name "{name}"',
+            detail='The prefix "pg_" is reserved for system schemas.',
+        )
+
+
+@implements("schema")
+class _Schemas(RecordKind[Schema]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> Schema:
+        return names.find_schema(environment, parts[-1])
+
+    def find_droppable(self, environment: DdlEnvironment, parts: list[str], node: ast.Drop) -> Schema:
+        if parts[-1] in registry.SYSTEM_SCHEMAS:
+            raise SqlError("2BP01", f"cannot drop schema {parts[-1]} because it is required by the database system")
+        return super().find_droppable(environment, parts, node)
+
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        draft = environment.draft
+        schema = names.find_schema(environment, node.names[-1])
+        if is_temporary(schema.oid):
+            raise unsupported("ALTER SCHEMA pg_temp RENAME")
+        if draft.catalog.schema(node.new_name) is not None or node.new_name in registry.SYSTEM_SCHEMAS:
+            raise SqlError("42P06", f'schema "{node.new_name}" already exists')
+        names.require_owner(environment, schema)
+        environment.context.principal.require_database("C")
+        _check_name(node.new_name)
+        draft.put(replace(schema, name=node.new_name))
+
+    def set_owner(self, environment: DdlEnvironment, node: ast.SetOwner) -> None:
+        schema = names.find_schema(environment, node.names[-1])
+        owner = names.resolve_role(environment, node.role)
+        if schema.owner != owner.oid:
+            names.require_owner(environment, schema)
+            names.require_settable(environment, owner.oid)
+            environment.context.principal.require_database("C")
+            environment.draft.put(owned_by(schema, owner.oid))

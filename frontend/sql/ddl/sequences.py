@@ -17,7 +17,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.parser import ast
 from frontend.types import oids
 from storage.catalog.objects import Sequence, Table, View, is_temporary
@@ -235,6 +235,7 @@ def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
     )
 
 
+@executes(ast.CreateSequence)
 @as_generator
 def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> str:
     """Execute CREATE SEQUENCE."""
@@ -252,6 +253,7 @@ def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> st
     return "CREATE SEQUENCE"
 
 
+@executes(ast.AlterSequence)
 @as_generator
 def alter_sequence(environment: DdlEnvironment, node: ast.AlterSequence) -> str:
     """Execute ALTER SEQUENCE with a list of options."""

@@ -25,8 +25,8 @@ from frontend.sql.ddl.columns import (
     with_default,
 )
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.extended_statistics import copy_statistics
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import KINDS
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from frontend.sql.plan import logical
 
 
+@executes(ast.CreateTable)
 def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
     """Execute CREATE TABLE or CREATE TABLE AS. The latter returns the command tag "SELECT <row count>"."""
     _refuse(node)
@@ -267,8 +268,8 @@ def _like_constraints(
                 parent=0,
             )
             draft.put(constraints.with_constraint(draft.catalog.table(table_oid), copied))
-    if "statistics" in node.including:
-        copy_statistics(environment, source.oid, draft.catalog.table(table_oid), mapping, with_comments=with_comments)
+    for kind in [kind for kind in KINDS.values() if kind.keyword in node.including]:
+        kind.copy_like(environment, source.oid, draft.catalog.table(table_oid), mapping, with_comments=with_comments)
     if "indexes" in node.including:
         for index in draft.catalog.indexes_of(source):
             owner = next((item for item in source.constraints if item.oid == index.constraint), None)

@@ -11,12 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from frontend.access.acl import owned_by
-from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
-from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import MemberKind, implements
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.object_names import split_name
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
@@ -25,6 +23,7 @@ from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.objects import TokenType
 from storage.catalog.objects import (
     Index,
+    Schema,
     TextSearchConfiguration,
     TextSearchDictionary,
     TextSearchObject,
@@ -34,9 +33,8 @@ from storage.catalog.objects import (
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
 
-KINDS: dict[str, Any] = {name: kind for kind, name in objects.KIND_NAMES.items()}
+_RECORDS: dict[str, type[TextSearchObject]] = {name: kind for kind, name in objects.KIND_NAMES.items()}
 """The record classes by the names that statements use."""
-Change = ast.Rename | ast.SetSchema | ast.SetOwner | ast.Comment
 
 
 def _owned(environment: DdlEnvironment, kind: type[objects.Kind], parts: Sequence[str]) -> objects.Kind:
@@ -81,6 +79,7 @@ def _option_values(options: Sequence[ast.Option]) -> dict[str, str]:
     return found
 
 
+@executes(ast.CreateTextSearch)
 @as_generator
 def create(environment: DdlEnvironment, node: ast.CreateTextSearch) -> str:
     """Execute CREATE TEXT SEARCH CONFIGURATION or DICTIONARY."""
@@ -91,7 +90,7 @@ def create(environment: DdlEnvironment, node: ast.CreateTextSearch) -> str:
     }  # fmt: skip
     options = _option_values(node.options)
     item: TextSearchObject
-    if KINDS[node.kind] is TextSearchDictionary:
+    if _RECORDS[node.kind] is TextSearchDictionary:
         template = _template(environment, options.pop("template", None))
         lexizer(template, options)
         item = TextSearchDictionary(**common, template=template, options=options)
@@ -139,6 +138,7 @@ def _rely_on(environment: DdlEnvironment, dictionaries: Iterable[int]) -> None:
         environment.draft.rely_on(catalog.extensions["unaccent"].oid if oid == objects.UNACCENT_OID else oid)
 
 
+@executes(ast.AlterTextSearchDictionary)
 @as_generator
 def alter_dictionary(environment: DdlEnvironment, node: ast.AlterTextSearchDictionary) -> str:
     """Execute ALTER TEXT SEARCH DICTIONARY with options."""
@@ -152,6 +152,7 @@ def alter_dictionary(environment: DdlEnvironment, node: ast.AlterTextSearchDicti
     return "ALTER TEXT SEARCH DICTIONARY"
 
 
+@executes(ast.AlterTextSearchMapping)
 @as_generator
 def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping) -> str:
     """Execute ALTER TEXT SEARCH CONFIGURATION … MAPPING."""
@@ -181,45 +182,18 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
     return "ALTER TEXT SEARCH CONFIGURATION"
 
 
-@as_generator
-def alter_object(environment: DdlEnvironment, node: Change) -> str:
-    """Execute RENAME TO, SET SCHEMA, OWNER TO or COMMENT ON."""
-    draft, principal = environment.draft, environment.context.principal
-    if isinstance(node, ast.SetSchema):  # PostgreSQL checks this after the lookup and before the ownership.
-        objects.require(environment.context, KINDS[node.kind], node.names)
-        principal.require_schema(names.find_schema(environment, node.schema), "C")
-    before, item = draft.catalog, _owned(environment, KINDS[node.kind], node.names)
-    if isinstance(node, ast.Comment):
-        draft.put(replace(item, comment=node.text or None))
-        return "COMMENT"
-    schema = names.find_schema(
-        environment, node.schema if isinstance(node, ast.SetSchema) else before.objects[item.schema].name
-    )
-    if isinstance(node, ast.SetOwner):
-        owner = names.resolve_role(environment, node.role).oid
-        if owner != item.owner and not principal.is_superuser:
-            names.require_settable(environment, owner)
-            Principal(principal.catalog, owner).require_schema(schema, "C")
-        draft.put(owned_by(item, owner))
-    elif isinstance(node, ast.Rename) or schema.oid != item.schema:
-        principal.require_schema(schema, "C")
-        moved = replace(item, schema=schema.oid, name=node.new_name if isinstance(node, ast.Rename) else item.name)
-        _require_free_name(environment, moved, "42710")
-        draft.put(moved)
-    return f"ALTER {node.kind.upper()}"
+@implements(*_RECORDS)
+class _TextSearchObjects(MemberKind[TextSearchObject]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> TextSearchObject:
+        return objects.require(environment.context, _RECORDS[self.keyword], parts)
 
+    def find_owned(self, environment: DdlEnvironment, parts: list[str], command: str = "ALTER") -> TextSearchObject:
+        return _owned(environment, _RECORDS[self.keyword], parts)
 
-def drop(environment: DdlEnvironment, node: ast.Drop) -> None:
-    """Execute DROP TEXT SEARCH CONFIGURATION or DICTIONARY."""
-    context, kind = environment.context, KINDS[node.kind]
-    removal = Removal(environment, cascade=node.cascade)
-    for parts in node.objects:
-        has_schema = len(parts) == 1 or parts[-2] in SYSTEM_SCHEMAS or context.catalog.schema(parts[-2]) is not None
-        if not has_schema and not node.if_exists:
-            raise SqlError("3F000", f'schema "{parts[-2]}" does not exist')
-        if node.if_exists and objects.find(context, kind, parts) is None:
-            missing = f'{node.kind} "{".".join(parts)}"' if has_schema else f'schema "{parts[-2]}"'
-            context.notice("00000", f"{missing} does not exist, skipping")
-        else:
-            removal.add(DropTarget("member", _owned(environment, kind, parts).oid))
-    removal.run()
+    def find_droppable(self, environment: DdlEnvironment, parts: list[str], node: ast.Drop) -> TextSearchObject:
+        if len(parts) > 1 and parts[-2] not in SYSTEM_SCHEMAS:
+            names.find_schema(environment, parts[-2])
+        return super().find_droppable(environment, parts, node)
+
+    def require_free_name(self, environment: DdlEnvironment, item: TextSearchObject, schema: Schema) -> None:
+        _require_free_name(environment, item, "42710")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from frontend.access.privileges import denied, not_owner
+from frontend.access.privileges import denied
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import functions_named
 from frontend.errors import SqlError, unsupported
@@ -21,7 +21,8 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.triggers import bind_condition
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import Word, canonical_text
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import ObjectKind, implements, missing_on_relation, skip_missing
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
@@ -39,6 +40,7 @@ _ORDER = ("INSERT", "DELETE", "UPDATE", "TRUNCATE")
 """The order in which PostgreSQL prints a trigger's operations."""
 
 
+@executes(ast.CreateTrigger)
 @as_generator
 def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
     """Execute CREATE [OR REPLACE] [CONSTRAINT] TRIGGER."""
@@ -119,7 +121,7 @@ def _check_relation(node: ast.CreateTrigger, relation: Table | View) -> None:
         (is_view and "TRUNCATE" in node.operations, "Views cannot have TRUNCATE triggers."),
     ):
         if wrong:
-            raise SqlError("42809", f'"{relation.name}" is a {names.kind_name(relation)}', detail=detail)
+            raise SqlError("42809", f'"{relation.name}" is a {relation.kind_name}', detail=detail)
 
 
 def _check_form(node: ast.CreateTrigger) -> None:
@@ -348,12 +350,11 @@ def change_trigger(environment: DdlEnvironment, relation: Relation, trigger: Tri
 def _owned(environment: DdlEnvironment, parts: list[str]) -> tuple[Relation, Trigger]:
     relation = names.require_relation(environment, names.relation_name(parts[:-1]))
     trigger = require_trigger(relation, parts[-1])
-    if not environment.context.principal.owns(relation):
-        raise not_owner("relation", relation.name)
+    names.require_owner_of_part(environment, relation)
     return relation, trigger
 
 
-def drop_trigger(environment: DdlEnvironment, parts: list[str]) -> None:
+def _drop_trigger(environment: DdlEnvironment, parts: list[str]) -> None:
     """Execute DROP TRIGGER. `parts` is the relation's dotted name followed by the trigger's name."""
     relation, trigger = _owned(environment, parts)
     assert isinstance(relation, Table | View)
@@ -364,25 +365,31 @@ def drop_trigger(environment: DdlEnvironment, parts: list[str]) -> None:
     put_triggers(environment, relation, [each for each in relation.triggers if each is not trigger])
 
 
-def comment_on_trigger(environment: DdlEnvironment, parts: list[str], text: str | None) -> None:
-    """Execute COMMENT ON TRIGGER. `parts` is as for `drop_trigger`."""
-    change_trigger(environment, *_owned(environment, parts), comment=text)
+@implements("trigger")
+class _Triggers(ObjectKind):
+    def drop(self, environment: DdlEnvironment, node: ast.Drop) -> None:
+        (parts,) = node.objects
+        with skip_missing(environment, node.if_exists):
+            relation = names.require_relation(environment, names.relation_name(parts[:-1]))
+            if node.if_exists and find_trigger(relation, parts[-1]) is None:
+                raise missing_on_relation(node)
+            _drop_trigger(environment, parts)
 
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        assert node.relation is not None
+        relation = _relation(environment, node.relation)
+        names.require_owner(environment, relation)
+        trigger = require_trigger(relation, node.object or "")
+        if trigger.parent and isinstance(relation, Table):
+            parent = environment.draft.catalog.table(relation.parent)
+            hint = f'Rename the trigger on the partitioned table "{parent.name}" instead.'
+            raise SqlError("0A000", f'cannot rename trigger "{trigger.name}" on table "{relation.name}"', hint=hint)
+        if find_trigger(relation, node.new_name) not in (None, trigger):
+            raise SqlError("42710", f'trigger "{node.new_name}" for relation "{relation.name}" already exists')
+        change_trigger(environment, relation, trigger, name=node.new_name)
 
-def rename_trigger(environment: DdlEnvironment, node: ast.Rename) -> str:
-    """Execute ALTER TRIGGER … RENAME TO."""
-    assert node.relation is not None
-    relation = _relation(environment, node.relation)
-    names.require_owner(environment, relation)
-    trigger = require_trigger(relation, node.object or "")
-    if trigger.parent and isinstance(relation, Table):
-        parent = environment.draft.catalog.table(relation.parent)
-        hint = f'Rename the trigger on the partitioned table "{parent.name}" instead.'
-        raise SqlError("0A000", f'cannot rename trigger "{trigger.name}" on table "{relation.name}"', hint=hint)
-    if find_trigger(relation, node.new_name) not in (None, trigger):
-        raise SqlError("42710", f'trigger "{node.new_name}" for relation "{relation.name}" already exists')
-    change_trigger(environment, relation, trigger, name=node.new_name)
-    return "ALTER TRIGGER"
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        change_trigger(environment, *_owned(environment, node.names), comment=node.text)
 
 
 def constraint_trigger(table: Table, name: str) -> Trigger | None:

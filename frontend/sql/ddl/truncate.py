@@ -13,16 +13,18 @@ from frontend.sql.binder.write_targets import new_row_ids
 from frontend.sql.compiler.foreign_keys import finish_statement
 from frontend.sql.compiler.triggers import EventQueue, Firing, Triggers
 from frontend.sql.ddl import names, table_rewrite
+from frontend.sql.ddl.environment import executes
 from frontend.sql.ddl.sequences import restarted
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table
 from storage.catalog.partitions import ancestors, subtree
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
-    from frontend.sql.parser import ast
 
 
+@executes(ast.Truncate)
 def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
     """Execute TRUNCATE tables [RESTART IDENTITY] [CASCADE]."""
     catalog, principal = environment.draft.catalog, environment.context.principal

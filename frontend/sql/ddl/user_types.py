@@ -11,14 +11,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access.acl import owned_by
-from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.kinds import MemberKind, change_member_owner, implements, missing
 from frontend.sql.parser import ast
 from frontend.types.enums import first_keys, key_after, key_between
 from storage.catalog import type_oids
@@ -68,7 +66,7 @@ def require_type(environment: DdlEnvironment, parts: list[str], kind: str = "typ
     if wanted is not None and (found is not None or relation is not None) and not isinstance(found, wanted[0]):
         raise SqlError("42809", wanted[1].format(parts[-1]))
     if found is None:
-        raise _missing(parts)
+        raise missing("type", parts)
     _refuse_member(found, "alter")
     return found
 
@@ -80,15 +78,15 @@ def _refuse_member(found: UserType, verb: str) -> None:
         raise SqlError("2BP01", f"cannot {verb} type {name} because extension {extension} requires it", hint=hint)
 
 
-def _missing(parts: list[str]) -> SqlError:
-    return SqlError("42704", f'type "{".".join(parts)}" does not exist')
+def _require_schema(environment: DdlEnvironment, parts: list[str]) -> None:
+    if len(parts) > 1 and environment.draft.catalog.schema(parts[-2]) is None and parts[-2] != "pg_catalog":
+        raise missing("schema", [parts[-2]], "3F000")
 
 
 def _find(environment: DdlEnvironment, parts: list[str]) -> UserType | None:
     catalog = environment.draft.catalog
     types = Types(catalog)
-    if len(parts) > 1 and catalog.schema(parts[-2]) is None and parts[-2] != "pg_catalog":
-        raise SqlError("3F000", f'schema "{parts[-2]}" does not exist')
+    _require_schema(environment, parts)
     oid = types.lookup(parts, environment.context.search_path)
     if oid is None:
         return None
@@ -117,6 +115,7 @@ def require_free_name(environment: DdlEnvironment, schema: int, name: str) -> No
 # ── enums ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@executes(ast.CreateEnum)
 @as_generator
 def create_enum(environment: DdlEnvironment, node: ast.CreateEnum) -> str:
     """Execute CREATE TYPE … AS ENUM."""
@@ -154,6 +153,7 @@ def _check_label(label: str) -> None:
         raise SqlError("42602", f'invalid enum label "{label}"', detail=detail)
 
 
+@executes(ast.AlterEnum)
 @as_generator
 def alter_enum(environment: DdlEnvironment, node: ast.AlterEnum) -> str:
     """Execute ALTER TYPE … ADD VALUE or RENAME VALUE."""
@@ -222,26 +222,37 @@ def _rename_label(environment: DdlEnvironment, record: EnumType, old: str, new: 
 # ── any type ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def rename_type(environment: DdlEnvironment, kind: str, parts: list[str], new_name: str) -> None:
-    """Execute ALTER TYPE or ALTER DOMAIN … RENAME TO."""
-    record = require_type(environment, parts, kind)
-    names.require_owner(environment, record)
-    require_free_name(environment, record.schema, new_name)
-    environment.draft.put(msgspec.structs.replace(record, name=new_name))
+@implements("type", "domain")
+class _Types(MemberKind[UserType]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> UserType:
+        return require_type(environment, parts, self.keyword)
 
+    def find_droppable(self, environment: DdlEnvironment, parts: list[str], node: ast.Drop) -> UserType:
+        _require_schema(environment, parts)
+        _refuse_dependent(environment, parts)
+        found = _find(environment, parts)
+        if found is None:
+            raise missing("type", parts)
+        if self.keyword == "domain" and not isinstance(found, Domain):
+            raise SqlError("42809", f'"{".".join(parts)}" is not a domain')
+        _refuse_member(found, "drop")
+        if not environment.context.principal.owns(names.schema_of(environment, found)):
+            names.require_owner(environment, found)
+        return found
 
-def set_schema(environment: DdlEnvironment, kind: str, parts: list[str], schema_name: str) -> None:
-    """Execute ALTER TYPE or ALTER DOMAIN … SET SCHEMA."""
-    record = require_type(environment, parts, kind)
-    schema = names.find_schema(environment, schema_name)
-    environment.context.principal.require_schema(schema, "C")
-    names.require_owner(environment, record)
-    if schema.oid == record.schema:
-        return
-    if environment.draft.catalog.type(schema.oid, record.name) is not None:
-        raise SqlError("42710", f'type "{record.name}" already exists in schema "{schema.name}"')
-    require_free_name(environment, schema.oid, record.name)
-    environment.draft.put(msgspec.structs.replace(record, schema=schema.oid))
+    def require_free_name(self, environment: DdlEnvironment, item: UserType, schema: Schema) -> None:
+        if environment.draft.catalog.type(schema.oid, item.name) is not None:
+            raise SqlError("42710", f'type "{item.name}" already exists in schema "{schema.name}"')
+        require_free_name(environment, schema.oid, item.name)
+
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        record = self.find_owned(environment, node.names)  # A type can be renamed without CREATE on its schema.
+        require_free_name(environment, record.schema, node.new_name)
+        environment.draft.put(msgspec.structs.replace(record, name=node.new_name))
+
+    def set_owner(self, environment: DdlEnvironment, node: ast.SetOwner) -> None:
+        # Any role may name the present owner, which changes nothing.
+        change_member_owner(environment, self.find(environment, node.names), node.role)
 
 
 def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:
@@ -250,53 +261,6 @@ def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:
     assert isinstance(record, UserType)
     require_free_name(environment, schema.oid, record.name)
     environment.draft.put(msgspec.structs.replace(record, schema=schema.oid))
-
-
-def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: ast.RoleName) -> None:
-    """Execute ALTER TYPE or ALTER DOMAIN … OWNER TO.
-
-    Raises:
-        SqlError: 42501 if the current role may not change the owner, or the new owner lacks CREATE on the schema.
-    """
-    record = require_type(environment, parts, kind)
-    owner = names.resolve_role(environment, role).oid
-    if owner == record.owner:
-        return
-    principal = environment.context.principal
-    if not principal.is_superuser:
-        names.require_owner(environment, record)
-        names.require_settable(environment, owner)
-        schema = environment.draft.catalog.objects[record.schema]
-        assert isinstance(schema, Schema)
-        Principal(principal.catalog, owner).require_schema(schema, "C")
-    environment.draft.put(owned_by(record, owner))
-
-
-def drop_types(environment: DdlEnvironment, node: ast.Drop) -> None:
-    """Execute DROP TYPE or DROP DOMAIN."""
-    removal = Removal(environment, cascade=node.cascade)
-    for parts in node.objects:
-        shown = ".".join(parts)
-        if len(parts) > 1 and environment.draft.catalog.schema(parts[-2]) is None and parts[-2] != "pg_catalog":
-            if not node.if_exists:
-                raise SqlError("3F000", f'schema "{parts[-2]}" does not exist')
-            environment.context.notice("00000", f'schema "{parts[-2]}" does not exist, skipping')
-            continue
-        _refuse_dependent(environment, parts)
-        found = _find(environment, parts)
-        if found is None:
-            if not node.if_exists:
-                raise _missing(parts)
-            environment.context.notice("00000", f'type "{shown}" does not exist, skipping')
-            continue
-        if node.kind == "domain" and not isinstance(found, Domain):
-            raise SqlError("42809", f'"{shown}" is not a domain')
-        _refuse_member(found, "drop")
-        schema = environment.draft.catalog.objects[found.schema]
-        if not environment.context.principal.owns(schema):
-            names.require_owner(environment, found)
-        removal.add(DropTarget("type", found.oid))
-    removal.run()
 
 
 def _refuse_dependent(environment: DdlEnvironment, parts: list[str]) -> None:
@@ -312,7 +276,7 @@ def _refuse_dependent(environment: DdlEnvironment, parts: list[str]) -> None:
     made = environment.draft.catalog.user_type(oid)
     relation = types.row_relation(oid)
     if relation is not None:
-        owner = f"{names.kind_name(relation)} {relation.name}"
+        owner = f"{relation.kind_name} {relation.name}"
     elif isinstance(made, UserMultirange) and made.oid == oid:
         owner = f"type {types.name(made.range)}"
     elif type_oids.element_of(oid):

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.settings.settings import kilobytes
 from frontend.sql.ddl import names, table_rewrite
+from frontend.sql.ddl.environment import executes
 from frontend.sql.ddl.sampler import REMOTE_SAMPLE_ROWS, Sampler
 from frontend.sql.ddl.utility_options import boolean_option
+from frontend.sql.parser import ast
 from frontend.sql.planner.statistics import record
 from frontend.sql.system_catalog import registry
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
@@ -23,11 +25,11 @@ from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import ast
 
 CHUNK_ROWS = 512
 
 
+@executes(ast.Vacuum)
 def vacuum(environment: DdlEnvironment, node: ast.Vacuum) -> Steps:
     """Execute VACUUM [ANALYZE] or ANALYZE."""
     tag = "ANALYZE" if node.analyze_only else "VACUUM"

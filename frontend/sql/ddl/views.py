@@ -18,7 +18,7 @@ from frontend.sql.binder.updatable_views import require_checkable
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.columns import derived_collation, require_usage
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.options import VIEW_OPTIONS, checked_options
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
@@ -41,6 +41,7 @@ def _recursive(node: ast.CreateView) -> ast.Select:
     )
 
 
+@executes(ast.CreateView)
 @as_generator
 def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
     """Execute CREATE VIEW. OR REPLACE may append columns, but raises 42P16 if it changes existing ones."""

@@ -27,24 +27,12 @@ them.
 from __future__ import annotations
 
 from functools import cache
-from importlib import import_module
-from pkgutil import iter_modules
+
+from frontend.modules import import_all
 
 
 @cache
 def load() -> None:
     """Import every module that implements SQL functions, so that the registry is complete."""
-    for module in iter_modules(__path__):
-        import_module(f"frontend.sql.functions.{module.name}")
-    for name in (
-        "collations",
-        "extended_statistics",
-        "functions",
-        "partitions",
-        "policies",
-        "publications",
-        "routines",
-        "text_search",
-        "triggers",
-    ):
-        import_module(f"frontend.sql.system_catalog.{name}")
+    import_all(__name__)
+    import_all("frontend.sql.system_catalog")

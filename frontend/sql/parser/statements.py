@@ -14,38 +14,16 @@ path.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import msgspec
 
 from frontend.errors import SqlError
+from frontend.modules import import_all
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import CreateTable, Expression, LiftedKind, Select, Statement, TypeName
-from frontend.sql.parser.commands import (
-    alter_table,
-    collations,
-    copy,
-    databases,
-    dml,
-    extensions,
-    maintenance,
-    objects,
-    policies,
-    publications,
-    roles,
-    routines,
-    session,
-    settings,
-    statistics,
-    tables,
-    text_search,
-    transactions,
-    triggers,
-    user_types,
-    views,
-)
+from frontend.sql.parser.commands import dml, routines
 from frontend.sql.parser.fingerprint import literals_of
 from frontend.sql.parser.lexer import tokenize
+from frontend.sql.parser.productions import STATEMENTS, production
 from frontend.sql.parser.queries import Parser
 
 
@@ -68,87 +46,8 @@ class Parsed(msgspec.Struct):
     fixed: list[int] = []
 
 
-STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
-    # Queries and DML
-    "select, values, with, table, (, insert, update, delete, merge": Parser.reading_statement,
-    "truncate": dml.parse_truncate,
-    "copy": copy.parse_copy,
-    # DDL
-    "create, create user mapping": objects.parse_create,
-    "alter, alter user mapping": objects.parse_unsupported_alter,
-    "drop, drop user mapping": objects.parse_drop,
-    "comment": objects.parse_comment,
-    "create schema": objects.parse_create_schema,
-    "alter schema": objects.parse_alter_schema,
-    "create index, create unique": tables.parse_create_index,
-    "alter table, alter index, alter view, alter sequence": alter_table.parse_alter_relation,
-    "alter materialized, alter foreign table": alter_table.parse_alter_relation,
-    "create materialized": views.parse_create_materialized_view,
-    "refresh": views.parse_refresh,
-    "create type": user_types.parse_create_type,
-    "alter type": user_types.parse_alter_type,
-    "create collation": collations.parse_create_collation,
-    "alter collation": collations.parse_alter_collation,
-    "create domain": user_types.parse_create_domain,
-    "alter domain": user_types.parse_alter_domain,
-    "alter function, alter procedure, alter routine, alter aggregate": routines.parse_alter_routine,
-    "create extension": extensions.parse_create_extension,
-    "alter extension": extensions.parse_alter_extension,
-    "create publication": publications.parse_create_publication,
-    "alter publication": publications.parse_alter_publication,
-    "create text search": text_search.parse_create_text_search,
-    "alter text search": text_search.parse_alter_text_search,
-    "create statistics": statistics.parse_create_statistics,
-    "alter statistics": statistics.parse_alter_statistics,
-    "create policy": policies.parse_create_policy,
-    "alter policy": policies.parse_alter_policy,
-    "alter trigger": triggers.parse_alter_trigger,
-    "create database": databases.parse_create_database,
-    "alter database": databases.parse_alter_database,
-    "drop database": databases.parse_drop_database,
-    # Roles and privileges
-    "create role, create user, create group": roles.parse_create_role,
-    "alter role, alter user, alter group": roles.parse_alter_role,
-    "drop role, drop user, drop group": roles.parse_drop_role,
-    "alter default": roles.parse_alter_default_privileges,
-    "drop owned": roles.parse_drop_owned,
-    "reassign": roles.parse_reassign,
-    "grant": roles.parse_grant,
-    "revoke": roles.parse_revoke,
-    "IDENT IDENT grant, IDENT IDENT revoke": roles.parse_iam_grant,
-    # Transactions and sessions
-    "begin, start, commit, end, rollback, abort": transactions.parse_transaction,
-    "savepoint, release, prepare transaction STRING": transactions.parse_transaction,
-    "lock": transactions.parse_lock,
-    "set": settings.parse_set,
-    "reset": settings.parse_reset,
-    "show": settings.parse_show,
-    "prepare": session.parse_prepare,
-    "execute": session.parse_execute,
-    "deallocate": session.parse_deallocate,
-    "declare": session.parse_declare,
-    "close": session.parse_close,
-    "explain": session.parse_explain,
-    "discard": session.parse_discard,
-    "do": session.parse_do,
-    "fetch, move": session.parse_fetch,
-    "listen, notify, unlisten": session.parse_listen,
-    "call": session.parse_call,
-    # Maintenance
-    "vacuum, analyze, analyse": maintenance.parse_vacuum,
-    "reindex": maintenance.parse_reindex,
-    "cluster": maintenance.parse_cluster,
-    "checkpoint": maintenance.parse_checkpoint,
-    # Recognized but not supported
-    "security": objects.parse_security_label,
-    "load, import": objects.parse_unsupported_command,
-}
-"""The production for each statement, by its first one to three token types. Commas separate alternatives.
-
-The longest match wins. A production starts at the statement's first token.
-"""
-
-_PRODUCTIONS = {tuple(start.split()): parse for starts, parse in STATEMENTS.items() for start in starts.split(",")}
+production("select, values, with, table, (, insert, update, delete, merge")(Parser.reading_statement)
+import_all("frontend.sql.parser.commands")
 
 
 class _StatementParser(Parser):
@@ -158,10 +57,10 @@ class _StatementParser(Parser):
 
     def statement(self) -> Statement:
         start = tuple(self.types[self.index : self.index + 3])
-        production = _PRODUCTIONS.get(start) or _PRODUCTIONS.get(start[:2]) or _PRODUCTIONS.get(start[:1])
-        if production is None:
+        found = STATEMENTS.get(start) or STATEMENTS.get(start[:2]) or STATEMENTS.get(start[:1])
+        if found is None:
             raise self.error()
-        return production(self)
+        return found(self)
 
     def data_modification(self) -> Statement:
         return dml.PRODUCTIONS[self.type](self)

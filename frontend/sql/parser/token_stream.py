@@ -6,7 +6,7 @@ group of them, and declares as abstract the few that it needs from a later modul
     TokenStream (here) ← TypeParser ← FunctionParser ← JsonParser ← ExpressionParser ← Parser (queries.py)
 
 All other statements are plain functions over a `Parser`, in the package `commands`. The table `STATEMENTS` in
-statements.py selects the function from a statement's first keywords.
+productions.py selects the function from a statement's first keywords.
 
 This is a recursive-descent parser that almost always uses one token of lookahead, like PostgreSQL's LALR grammar
 (gram.y). It therefore stops at the same token as PostgreSQL, and `syntax error at or near` messages match.
@@ -18,12 +18,7 @@ from __future__ import annotations
 
 from frontend.builtin.keywords import BARE_LABELS, KEYWORDS
 from frontend.errors import SqlError, syntax_error
-from frontend.sql.parser.ast import (
-    AsOf,
-    LiftedKind,
-    RelationName,
-    Select,
-)
+from frontend.sql.parser.ast import AsOf, LiftedKind, RelationName, Select
 from frontend.sql.parser.lexer import Tokens
 from frontend.types.integers import parse_integer, saturating_int
 

@@ -23,7 +23,6 @@ from frontend.sql.system_catalog.relations import (
     PUBLICATION_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
-    STATISTICS_OID,
     TRIGGER_OID,
     TYPE_OID,
     class_of,
@@ -37,19 +36,17 @@ from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     FIRST_USER_OID,
     CatalogObject,
-    Collation,
     CompositeType,
     Database,
     Domain,
-    ExtendedStatistics,
     Extension,
     Index,
     MaterializedView,
     Publication,
-    Relation,
     Role,
     Sequence,
     Table,
+    TableAttachment,
     UserMultirange,
     UserRange,
     UserType,
@@ -67,16 +64,14 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     yield from routine_dependencies(catalog)
     for item in catalog.objects.values():
         yield from dict.fromkeys(_definitions(catalog, item))
-        if isinstance(item, ExtendedStatistics):
-            yield (STATISTICS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+        if (schema := getattr(item, "schema", 0)) and not isinstance(item, Index):
+            yield (class_of(item), item.oid, 0, NAMESPACE_OID, schema, 0, "n")
+        if isinstance(item, TableAttachment):
             for number in item.numbers or (0,):
-                yield (STATISTICS_OID, item.oid, 0, CLASS_OID, item.table, number, "a")
-        if isinstance(item, Collation):
-            yield (COLLATION_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+                yield (class_of(item), item.oid, 0, CLASS_OID, item.table, number, "a")
         if isinstance(item, Publication):
             yield from _publication(catalog, item)
         if isinstance(item, UserType):
-            yield (TYPE_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
             if array_of(item.oid):
                 yield (TYPE_OID, array_of(item.oid), 0, TYPE_OID, item.oid, 0, "i")
             if isinstance(item, CompositeType):
@@ -93,10 +88,6 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                     yield (TYPE_OID, item.oid, 0, TYPE_OID, item.type, 0, "n")
                 for check in item.constraints:
                     yield (CONSTRAINT_OID, check.oid, 0, TYPE_OID, item.oid, 0, "a")
-        if not isinstance(item, Relation):
-            continue
-        if not isinstance(item, Index):
-            yield (CLASS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
         if isinstance(item, Table | View):
             yield from _triggers(item)
         match item:

@@ -540,10 +540,8 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         system = object_names.relation_to_text(oid, context) if class_oid == CLASS_OID else None
         kind = "composite type" if object_names.composite_of(oid, context) is not None else "table"
         return None if system is None else f"{kind} {system}"
-    if isinstance(item, Role):
-        return f"role {item.name}"
-    if isinstance(item, Database | Publication | Extension):
-        return f"{type(item).__name__.lower()} {item.name}"
+    if isinstance(item, Role | Database | Publication | Extension):
+        return f"{item.kind_name} {item.name}"
     if isinstance(item, SchemaMember):
         return f"{item.kind_name} {member_name(context.catalog, item, context.search_path)}"
     if isinstance(item, UserType):

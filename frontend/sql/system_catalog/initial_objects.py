@@ -110,4 +110,3 @@ def extension_members(context: Context) -> Iterator[Row]:
             yield (TYPE_OID, type_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
         for relation_oid in extension.relations:
             yield (CLASS_OID, relation_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
-        yield (EXTENSION_OID, extension.oid, 0, NAMESPACE_OID, extension.schema, 0, "n")

@@ -18,13 +18,13 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cache
-from importlib import import_module
 from itertools import chain
 from typing import Any
 
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import SHARED_CACHE_BUILDERS
+from frontend.modules import import_all
 from frontend.sql.plan.virtual_relations import VirtualScanRequest
 from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
@@ -53,33 +53,6 @@ SYSTEM_SCHEMAS: dict[str, int] = {
 """The OIDs, by name, of the read-only schemas that every database has."""
 
 FIRST_SYS_RELATION_OID = 15000
-
-# Modules that register row functions when they are imported, ordered by topic.
-_ROW_MODULES = (
-    "frontend.sql.system_catalog.collations",
-    "frontend.sql.system_catalog.builtin_objects",
-    "frontend.sql.system_catalog.relations",
-    "frontend.sql.system_catalog.initial_objects",
-    "frontend.sql.system_catalog.dependencies",
-    "frontend.sql.system_catalog.types",
-    "frontend.sql.system_catalog.roles",
-    "frontend.sql.system_catalog.extended_statistics",
-    "frontend.sql.system_catalog.partitions",
-    "frontend.sql.system_catalog.policies",
-    "frontend.sql.system_catalog.security_labels",
-    "frontend.sql.system_catalog.triggers",
-    "frontend.sql.system_catalog.publications",
-    "frontend.sql.system_catalog.text_search",
-    "frontend.sql.system_catalog.views",
-    "frontend.sql.system_catalog.statistics",
-    "frontend.sql.system_catalog.sessions",
-    "frontend.sql.system_catalog.replication",
-    "frontend.sql.system_catalog.information_schema",
-    "frontend.sql.system_catalog.information_types",
-    "frontend.sql.system_catalog.information_routines",
-    "frontend.sql.system_catalog.sys_relations",
-)
-
 
 CACHED_DATABASES_MAX = 8
 """Maximum number of databases for whose catalogs a relation caches rows."""
@@ -509,8 +482,7 @@ def _relations() -> dict[tuple[str, str], VirtualRelation]:
 
 @cache
 def _loaded() -> dict[tuple[str, str], VirtualRelation]:
-    for module in _ROW_MODULES:
-        import_module(module)
+    import_all("frontend.sql.system_catalog")
     return _relations()
 
 

@@ -26,29 +26,21 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     SYS_SCHEMA_OID,
+    TRAITS,
     AnyView,
     CatalogObject,
-    Collation,
     Column,
     CompositeType,
     Constraint,
     Database,
     Domain,
-    EnumType,
-    ExtendedStatistics,
     Extension,
     Index,
     KeyPart,
     MaterializedView,
-    Publication,
     Role,
-    Routine,
     Schema,
     Table,
-    TextSearchConfiguration,
-    TextSearchDictionary,
-    UserMultirange,
-    UserRange,
     View,
     is_temporary,
 )
@@ -60,7 +52,6 @@ CLASS_OID = 1259
 CONSTRAINT_OID = 2606
 NAMESPACE_OID = 2615
 AUTHID_OID = 1260
-DATABASE_CLASS_OID = 1262
 ATTRDEF_OID = 2604
 REWRITE_OID = 2618
 POLICY_OID = 3256
@@ -69,7 +60,6 @@ PUBLICATION_OID = 6104
 PUBLICATION_REL_OID = 6106
 PUBLICATION_NAMESPACE_OID = 6237
 COLLATION_OID = 3456
-STATISTICS_OID = 3381
 TYPE_OID = 1247
 PROC_OID = 1255
 INT4_ARRAY_OID = 1007
@@ -93,28 +83,9 @@ _COLUMNS_MAX = 1600
 
 def class_of(item: CatalogObject) -> int:
     """Return the OID of the system relation that lists objects of this kind."""
-    match item:
-        case Schema():
-            return NAMESPACE_OID
-        case Publication():
-            return PUBLICATION_OID
-        case ExtendedStatistics():
-            return STATISTICS_OID
-        case Collation():
-            return COLLATION_OID
-        case Routine():
-            return PROC_OID
-        case EnumType() | Domain() | CompositeType() | UserRange() | UserMultirange():
-            return TYPE_OID
-        case Role():
-            return AUTHID_OID
-        case Extension():
-            return EXTENSION_OID
-        case TextSearchDictionary() | TextSearchConfiguration():
-            return 3600 if isinstance(item, TextSearchDictionary) else 3602
-        case Database():
-            return DATABASE_CLASS_OID
-    return CLASS_OID
+    relation = registry.find("pg_catalog", TRAITS[type(item)].system_catalog)
+    assert relation is not None
+    return relation.oid
 
 
 def default_oid(table_oid: int, number: int) -> int:

@@ -14,13 +14,7 @@ from frontend.settings.settings import split_identifiers
 from frontend.sql.deparse.stored_text import current_text, shown
 from frontend.sql.system_catalog.object_ddl import acl_texts, expression_text, type_text
 from frontend.sql.system_catalog.registry import Row
-from frontend.sql.system_catalog.relations import (
-    CONSTRAINT_OID,
-    NAMESPACE_OID,
-    PROC_OID,
-    TYPE_OID,
-    class_of,
-)
+from frontend.sql.system_catalog.relations import CONSTRAINT_OID, PROC_OID, TYPE_OID, class_of
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Routine
 
@@ -181,9 +175,8 @@ def aggregate_rows(catalog: Catalog) -> Iterator[Row]:
 
 
 def routine_dependencies(catalog: Catalog) -> Iterator[Row]:
-    """Yield the rows of pg_depend for what routines depend on, apart from their stored definitions."""
+    """Yield the rows of pg_depend for what routines depend on, apart from their schemas and stored definitions."""
     for item in catalog.all_members(Routine):
-        yield (PROC_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
         if item.language == "plpgsql":
             yield (PROC_OID, item.oid, 0, LANGUAGE_CLASS_OID, LANGUAGES["plpgsql"], 0, "n")
         for oid in {item.type, *[each.type for each in item.parameters], *dict(item.state_types).values()}:

@@ -69,13 +69,13 @@ def _pg_ts_config_map(context: Context) -> Iterator[Row]:
 
 
 def text_search_dependencies(catalog: Catalog) -> Iterator[Row]:
-    """Yield the pg_depend rows of text search objects."""
+    """Yield the pg_depend rows that are specific to text search objects."""
     if (extension := catalog.extensions.get("unaccent")) is not None:
         yield (_DICTIONARY_CLASS, UNACCENT_OID, 0, EXTENSION_OID, extension.oid, 0, "e")
+        yield (_DICTIONARY_CLASS, UNACCENT_OID, 0, NAMESPACE_OID, extension.schema, 0, "n")
         yield (TEMPLATE_CLASS_OID, TEMPLATES["unaccent"], 0, EXTENSION_OID, extension.oid, 0, "e")
     for item in objects.outside_pg_catalog(catalog):
         own = (class_of(item), item.oid, 0)
-        yield (*own, NAMESPACE_OID, item.schema, 0, "n")
         if isinstance(item, TextSearchConfiguration):
             for oid in sorted(item.dictionaries - objects.built_in().keys()):
                 yield (*own, _DICTIONARY_CLASS, oid, 0, "n")

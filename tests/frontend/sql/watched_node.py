@@ -14,13 +14,14 @@ import json
 import os
 import sys
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import msgspec
 
 from deploy.cli import main as cli
 from frontend.gateway import node_state as gateway
-from frontend.sql.parser import ast
+from frontend.sql.parser import ast, commands
 from frontend.sql.parser.statements import Parsed
 
 _reads: set[tuple[type, str]] = set()
@@ -69,8 +70,9 @@ def _report() -> None:
 def main() -> None:
     """Instrument the syntax tree classes and the gateway's parse function, then run the CLI."""
     vars(ast.expressions)["Select"] = ast.Select  # msgspec.structs.fields must resolve the annotations
-    for kind in vars(ast).values():
-        if isinstance(kind, type) and issubclass(kind, ast.Node):
+    modules = [ast, *[each for each in vars(commands).values() if isinstance(each, ModuleType)]]
+    for kind in dict.fromkeys(each for module in modules for each in vars(module).values() if isinstance(each, type)):
+        if issubclass(kind, ast.Node):
             _watch(kind)
     parse = gateway.parse
 

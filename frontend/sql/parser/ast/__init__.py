@@ -6,6 +6,7 @@ and error positions are defined on that tree, but the node names are spelled out
 `ColumnReference` is a dotted name that can be a column, a field or a whole row, and a `Constant` has no type.
 
 The nodes are defined in one module per statement family, and this package exports all of them: write `ast.Select`.
+A statement that only its own kind of object uses may instead be defined next to its production, in `commands`.
 Every PostgreSQL statement that Boreal does not support at all is represented by `UnsupportedStatement`.
 
 Conventions:
@@ -176,7 +177,6 @@ from frontend.sql.parser.ast.session import (
 )
 from frontend.sql.parser.ast.tables import (
     AlterSequence,
-    AlterStatistics,
     AlterTable,
     AlterTableAction,
     AlterTableKind,
@@ -186,7 +186,6 @@ from frontend.sql.parser.ast.tables import (
     CreateIndex,
     CreateMaterializedView,
     CreateSequence,
-    CreateStatistics,
     CreateTable,
     CreateView,
     ForeignKey,
@@ -226,14 +225,14 @@ from frontend.sql.parser.ast.types import (
 __all__ = [
     "AggregateOption", "Alias", "AlterComposite", "AlterDatabase", "AlterDefaultPrivileges", "AlterDomain", "AlterEnum",
     "AlterExtension", "AlterPolicy", "AlterPublication", "AlterRole", "AlterRoleSetting", "AlterRoutine",
-    "AlterSequence", "AlterStatistics", "AlterTable", "AlterTableAction", "AlterTableKind", "AlterTextSearchDictionary",
+    "AlterSequence", "AlterTable", "AlterTableAction", "AlterTableKind", "AlterTextSearchDictionary",
     "AlterTextSearchMapping", "ArrayConstructor", "AsOf", "AsOfQuery", "Assignment", "AttributeAction", "Between",
     "BooleanExpression", "Call", "Case", "Cast", "Checkpoint", "CloseCursor", "Cluster", "Coalesce", "Collate",
     "ColumnDefinition", "ColumnReference", "Comment", "CommonTable", "ConflictTarget", "Constant", "ConstantKind",
     "Constraint", "ConstraintKind", "Copy", "CreateAggregate", "CreateCollation", "CreateComposite", "CreateDatabase",
     "CreateDomain", "CreateEnum", "CreateExtension", "CreateIndex", "CreateMaterializedView", "CreatePolicy",
     "CreatePublication", "CreateRange", "CreateRole", "CreateRoutine", "CreateSchema", "CreateSequence",
-    "CreateStatistics", "CreateTable", "CreateTextSearch", "CreateTrigger", "CreateView", "CurrentOf", "Deallocate",
+    "CreateTable", "CreateTextSearch", "CreateTrigger", "CreateView", "CurrentOf", "Deallocate",
     "DeclareCursor", "Delete", "Discard", "Do", "Drop", "DropDatabase", "DropOwned", "DropRole", "EmptyStatement",
     "Execute", "Explain", "Expression", "Fetch", "FieldSelection", "ForeignKey", "Frame", "FrameBound",
     "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature", "Grant",

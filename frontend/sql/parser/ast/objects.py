@@ -73,7 +73,7 @@ class Drop(Statement):
 
     Attributes:
         kind: A `RelationKind`, "schema", "type", "domain", "function", "procedure", "routine", "aggregate",
-            "extension", "collation", "trigger", "rule", "policy", "statistics" etc.
+            "extension", "collation", "trigger", "rule", "policy" etc.
         objects: The qualified names. For a trigger, rule or policy, its name follows the name of its table.
         functions: The signatures, used instead of `objects` for functions, operators and casts.
     """

@@ -180,27 +180,6 @@ class CreateIndex(Statement):
     where: Expression | None = None
 
 
-class CreateStatistics(Statement):
-    """CREATE STATISTICS. `names` is empty if the statement gives no name."""
-
-    names: list[str]
-    kinds: list[str]
-    expressions: list[Expression]
-    relation: RelationName
-    if_not_exists: bool = False
-
-
-class AlterStatistics(Statement):
-    """ALTER STATISTICS. Exactly one of `new_name`, `schema`, `owner` and `target` is set."""
-
-    names: list[str]
-    if_exists: bool = False
-    new_name: str | None = None
-    schema: str | None = None
-    owner: RoleName | None = None
-    target: int | None = None
-
-
 class CreateView(Statement):
     relation: RelationName
     query: Select

@@ -1,1 +1,1 @@
-"""The grammar of each statement family, as functions over a `Parser`. See `STATEMENTS` in statements.py."""
+"""The grammar of each statement family, as functions over a `Parser`. See `STATEMENTS` in productions.py."""

@@ -15,6 +15,7 @@ from frontend.sql.parser.commands.tables import (
     parse_table_constraint,
     parse_table_constraint_attributes,
 )
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 RELATION_KINDS: dict[str, ast.RelationKind] = {
@@ -30,6 +31,8 @@ SEQUENCE_OPTIONS = frozenset(("as", "cache", "cycle", "no", "increment", "maxval
 SEQUENCE_OPTIONS |= {"start", "restart", "logged", "unlogged"}
 
 
+@production("alter table, alter index, alter view, alter sequence")
+@production("alter materialized, alter foreign table")
 def parse_alter_relation(parser: Parser) -> ast.Statement:
     """Parse ALTER TABLE, INDEX, VIEW, SEQUENCE, MATERIALIZED VIEW or FOREIGN TABLE, after ALTER."""
     position = parser.position

@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING
 
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named
+from frontend.sql.parser.productions import production
 
 if TYPE_CHECKING:
     from frontend.sql.parser.queries import Parser
 
 
+@production("create collation")
 def parse_create_collation(parser: Parser) -> ast.CreateCollation:
     """Parse CREATE COLLATION. `FROM name` becomes the option "from", whose value is the list of its names."""
     position = parser.position
@@ -31,6 +33,7 @@ def parse_create_collation(parser: Parser) -> ast.CreateCollation:
     return result
 
 
+@production("alter collation")
 def parse_alter_collation(parser: Parser) -> ast.Statement:
     """Parse ALTER COLLATION."""
     position = parser.position

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 
+@production("copy")
 def parse_copy(parser: Parser) -> ast.Copy:
     """Parse COPY."""
     position = parser.position

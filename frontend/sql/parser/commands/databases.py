@@ -6,12 +6,14 @@ from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named
 from frontend.sql.parser.commands.settings import parse_set_or_reset
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 _OPTION_WORDS = ("encoding", "location", "owner", "tablespace", "template")
 """Database options whose names are keywords. All other option names are ordinary identifiers."""
 
 
+@production("create database")
 def parse_create_database(parser: Parser) -> ast.Statement:
     """Parse CREATE DATABASE."""
     position = parser.position
@@ -21,6 +23,7 @@ def parse_create_database(parser: Parser) -> ast.Statement:
     return ast.CreateDatabase(name, _parse_database_options(parser), position=position)
 
 
+@production("alter database")
 def parse_alter_database(parser: Parser) -> ast.Statement:
     """Parse ALTER DATABASE."""
     position = parser.position
@@ -41,6 +44,7 @@ def parse_alter_database(parser: Parser) -> ast.Statement:
     return ast.AlterDatabase(name, _parse_database_options(parser), position=position)
 
 
+@production("drop database")
 def parse_drop_database(parser: Parser) -> ast.Statement:
     """Parse DROP DATABASE."""
     position = parser.position

@@ -9,6 +9,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression, Target
 from frontend.sql.parser.commands.clauses import parse_index_elements
 from frontend.sql.parser.expressions import QUERY_START
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES
 
@@ -215,6 +216,7 @@ def _parse_merge_when(parser: Parser) -> ast.MergeWhen:
     return result
 
 
+@production("truncate")
 def parse_truncate(parser: Parser) -> ast.Truncate:
     """Parse TRUNCATE."""
     position = parser.position

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 
+@production("create extension")
 def parse_create_extension(parser: Parser) -> ast.Statement:
     """Parse CREATE EXTENSION."""
     position = parser.position
@@ -32,6 +34,7 @@ def parse_create_extension(parser: Parser) -> ast.Statement:
     return result
 
 
+@production("alter extension")
 def parse_alter_extension(parser: Parser) -> ast.Statement:
     """Parse ALTER EXTENSION."""
     position = parser.position

@@ -7,10 +7,12 @@ from typing import cast
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.sql.parser.commands.clauses import parse_utility_options
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES
 
 
+@production("vacuum, analyze, analyse")
 def parse_vacuum(parser: Parser) -> ast.Vacuum:
     """Parse VACUUM or ANALYZE."""
     position = parser.position
@@ -40,6 +42,7 @@ def _parse_vacuum_target(parser: Parser) -> ast.VacuumTarget:
     return result
 
 
+@production("reindex")
 def parse_reindex(parser: Parser) -> ast.Reindex:
     """Parse REINDEX."""
     position = parser.position
@@ -55,6 +58,7 @@ def parse_reindex(parser: Parser) -> ast.Reindex:
     return result
 
 
+@production("cluster")
 def parse_cluster(parser: Parser) -> ast.Cluster:
     """Parse CLUSTER, including the old form `CLUSTER index ON table`."""
     position = parser.position
@@ -77,6 +81,7 @@ def parse_cluster(parser: Parser) -> ast.Cluster:
     return result
 
 
+@production("checkpoint")
 def parse_checkpoint(parser: Parser) -> ast.Checkpoint:
     """Parse CHECKPOINT."""
     position = parser.position

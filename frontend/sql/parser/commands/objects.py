@@ -13,6 +13,7 @@ from frontend.sql.parser.commands.routines import parse_create_routine
 from frontend.sql.parser.commands.tables import parse_create_sequence, parse_create_table
 from frontend.sql.parser.commands.triggers import parse_create_trigger
 from frontend.sql.parser.commands.views import parse_create_view
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES
 
@@ -78,6 +79,7 @@ SCHEMA_ELEMENTS = ("table", "index", "unique", "sequence", "view", "temp", "temp
 """The keywords that can follow CREATE inside CREATE SCHEMA."""
 
 
+@production("create, create user mapping")
 def parse_create(parser: Parser) -> ast.Statement:
     """Parse CREATE TABLE, VIEW or SEQUENCE with their modifiers, or skip an unsupported kind of CREATE."""
     position = parser.position
@@ -131,6 +133,7 @@ def _parse_unsupported_statement(parser: Parser, verb: str, position: int) -> as
     return None
 
 
+@production("create schema")
 def parse_create_schema(parser: Parser) -> ast.CreateSchema:
     """Parse CREATE SCHEMA."""
     position = parser.position
@@ -153,6 +156,7 @@ def parse_create_schema(parser: Parser) -> ast.CreateSchema:
     return result
 
 
+@production("alter, alter user mapping")
 def parse_unsupported_alter(parser: Parser) -> ast.Statement:
     """Skip an unsupported kind of ALTER, or raise a syntax error."""
     position = parser.position
@@ -183,6 +187,7 @@ def _operator_signature(parser: Parser) -> ast.FunctionSignature:
     return ast.FunctionSignature([name.schema, name.name] if name.schema else [name.name], [*left, right])
 
 
+@production("drop, drop user mapping")
 def parse_drop(parser: Parser) -> ast.Statement:
     """Parse DROP of any object except a database or role."""
     position = parser.position
@@ -246,6 +251,7 @@ def parse_drop(parser: Parser) -> ast.Statement:
     return refused
 
 
+@production("comment")
 def parse_comment(parser: Parser) -> ast.Comment:
     """Parse COMMENT ON."""
     position = parser.position
@@ -298,6 +304,7 @@ def parse_comment(parser: Parser) -> ast.Comment:
     return result
 
 
+@production("security")
 def parse_security_label(parser: Parser) -> ast.SecurityLabel | ast.UnsupportedStatement:
     """Parse SECURITY LABEL. Only the provider `boreal` is supported, and only on tables and views."""
     position = parser.position
@@ -312,6 +319,7 @@ def parse_security_label(parser: Parser) -> ast.SecurityLabel | ast.UnsupportedS
     return ast.UnsupportedStatement("SECURITY LABEL", position=position)
 
 
+@production("alter schema")
 def parse_alter_schema(parser: Parser) -> ast.Statement:
     """Parse ALTER SCHEMA."""
     position = parser.position
@@ -319,6 +327,7 @@ def parse_alter_schema(parser: Parser) -> ast.Statement:
     return parse_alter_named(parser, "schema", [parser.name()], position)
 
 
+@production("load, import")
 def parse_unsupported_command(parser: Parser) -> ast.UnsupportedStatement:
     """Skip a LOAD or IMPORT FOREIGN SCHEMA statement and return it as an unsupported statement."""
     position = parser.position

@@ -7,11 +7,13 @@ from typing import Literal
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_roles
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 COMMANDS = ("all", "select", "insert", "update", "delete")
 
 
+@production("create policy")
 def parse_create_policy(parser: Parser) -> ast.Statement:
     """Parse CREATE POLICY."""
     position = parser.position
@@ -38,6 +40,7 @@ def parse_create_policy(parser: Parser) -> ast.Statement:
     return result
 
 
+@production("alter policy")
 def parse_alter_policy(parser: Parser) -> ast.Statement:
     """Parse ALTER POLICY."""
     position = parser.position

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named, parse_definition
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 
@@ -25,6 +26,7 @@ class _Item(NamedTuple):
     position: int
 
 
+@production("create publication")
 def parse_create_publication(parser: Parser) -> ast.Statement:
     """Parse CREATE PUBLICATION."""
     position = parser.position
@@ -43,6 +45,7 @@ def parse_create_publication(parser: Parser) -> ast.Statement:
     return result
 
 
+@production("alter publication")
 def parse_alter_publication(parser: Parser) -> ast.Statement:
     """Parse ALTER PUBLICATION."""
     position = parser.position

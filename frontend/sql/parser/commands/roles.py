@@ -8,6 +8,7 @@ from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_function_signature, parse_role, parse_roles
 from frontend.sql.parser.commands.settings import parse_set_or_reset, parse_variable_name
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS
 
@@ -54,6 +55,7 @@ ALL_IN_SCHEMA = {
 }
 
 
+@production("create role, create user, create group")
 def parse_create_role(parser: Parser) -> ast.CreateRole:
     """Parse CREATE ROLE."""
     position = parser.position
@@ -132,6 +134,7 @@ def _parse_role_names(parser: Parser) -> list[str]:
     return [role.name if role.kind == "name" else role.kind for role in parse_roles(parser)]
 
 
+@production("alter role, alter user, alter group")
 def parse_alter_role(parser: Parser) -> ast.Statement:
     """Parse ALTER ROLE."""
     position = parser.position
@@ -169,6 +172,7 @@ def _parse_role_setting(parser: Parser, role: ast.RoleName | None, position: int
     return ast.AlterRoleSetting(role, database, parse_set_or_reset(parser), position=position)
 
 
+@production("reassign")
 def parse_reassign(parser: Parser) -> ast.ReassignOwned:
     """Parse REASSIGN OWNED."""
     position = parser.position
@@ -178,6 +182,7 @@ def parse_reassign(parser: Parser) -> ast.ReassignOwned:
     return ast.ReassignOwned(roles, parse_role(parser), position=position)
 
 
+@production("IDENT IDENT grant, IDENT IDENT revoke")
 def parse_iam_grant(parser: Parser) -> ast.IamGrant:
     """Parse AWS IAM GRANT or AWS IAM REVOKE. AWS and IAM are not keywords."""
     position = parser.position
@@ -190,6 +195,7 @@ def parse_iam_grant(parser: Parser) -> ast.IamGrant:
     return ast.IamGrant(grant, role, parser.string(), position=position)
 
 
+@production("grant")
 def parse_grant(parser: Parser) -> ast.Statement:
     """Parse GRANT."""
     position = parser.position
@@ -226,6 +232,7 @@ def _parse_role_grant_option(parser: Parser) -> ast.Option:
     return ast.Option(name, value, position=position)
 
 
+@production("revoke")
 def parse_revoke(parser: Parser) -> ast.Statement:
     """Parse REVOKE."""
     position = parser.position
@@ -355,6 +362,7 @@ def _parse_granted_by(parser: Parser) -> ast.RoleName | None:
     return None
 
 
+@production("alter default")
 def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges:
     """Parse ALTER DEFAULT PRIVILEGES."""
     position = parser.position
@@ -392,6 +400,7 @@ def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges
     return ast.AlterDefaultPrivileges(roles, schemas, action, position=position)
 
 
+@production("drop owned")
 def parse_drop_owned(parser: Parser) -> ast.DropOwned:
     """Parse DROP OWNED."""
     position = parser.position
@@ -399,6 +408,7 @@ def parse_drop_owned(parser: Parser) -> ast.DropOwned:
     return ast.DropOwned(parse_roles(parser), parser.cascade(), position=position)
 
 
+@production("drop role, drop user, drop group")
 def parse_drop_role(parser: Parser) -> ast.DropRole:
     """Parse DROP ROLE, DROP USER or DROP GROUP."""
     position = parser.position

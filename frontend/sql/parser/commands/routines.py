@@ -14,6 +14,7 @@ from frontend.sql.parser.commands.clauses import (
     parse_role,
 )
 from frontend.sql.parser.commands.settings import parse_set_or_reset, parse_variable_name, parse_word_or_string
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import TYPE_FUNCTION_NAMES
 from frontend.sql.parser.types import TYPE_KEYWORDS
@@ -171,6 +172,7 @@ def _parse_aggregate_value(parser: Parser) -> ast.TypeName | str:
     return parser.option_value()
 
 
+@production("alter function, alter procedure, alter routine, alter aggregate")
 def parse_alter_routine(parser: Parser) -> ast.AlterRoutine:
     """Parse ALTER FUNCTION, PROCEDURE, ROUTINE or AGGREGATE."""
     position = parser.position

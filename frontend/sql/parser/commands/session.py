@@ -8,10 +8,12 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.sql.parser.commands.clauses import parse_utility_options
 from frontend.sql.parser.commands.settings import parse_word_or_string
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES, TYPE_FUNCTION_NAMES
 
 
+@production("prepare")
 def parse_prepare(parser: Parser) -> ast.Statement:
     """Parse PREPARE."""
     position = parser.position
@@ -27,6 +29,7 @@ def parse_prepare(parser: Parser) -> ast.Statement:
     return ast.Prepare(name, types, parser.reading_statement(), position=position)
 
 
+@production("execute")
 def parse_execute(parser: Parser) -> ast.Execute:
     """Parse EXECUTE."""
     position = parser.position
@@ -38,6 +41,7 @@ def parse_execute(parser: Parser) -> ast.Execute:
     return result
 
 
+@production("deallocate")
 def parse_deallocate(parser: Parser) -> ast.Deallocate:
     """Parse DEALLOCATE."""
     position = parser.position
@@ -49,6 +53,7 @@ def parse_deallocate(parser: Parser) -> ast.Deallocate:
     return ast.Deallocate(parser.name(), position=position)
 
 
+@production("declare")
 def parse_declare(parser: Parser) -> ast.DeclareCursor:
     """Parse DECLARE."""
     position = parser.position
@@ -79,6 +84,7 @@ def parse_declare(parser: Parser) -> ast.DeclareCursor:
     return result
 
 
+@production("fetch, move")
 def parse_fetch(parser: Parser) -> ast.Fetch:
     """Parse FETCH or MOVE."""
     position = parser.position
@@ -116,6 +122,7 @@ def parse_fetch(parser: Parser) -> ast.Fetch:
     return result
 
 
+@production("close")
 def parse_close(parser: Parser) -> ast.CloseCursor:
     """Parse CLOSE."""
     position = parser.position
@@ -125,6 +132,7 @@ def parse_close(parser: Parser) -> ast.CloseCursor:
     return ast.CloseCursor(parser.name(), position=position)
 
 
+@production("explain")
 def parse_explain(parser: Parser) -> ast.Explain:
     """Parse EXPLAIN."""
     position = parser.position
@@ -161,6 +169,7 @@ def _parse_explainable(parser: Parser) -> ast.Statement:
     return parser.reading_statement()
 
 
+@production("discard")
 def parse_discard(parser: Parser) -> ast.Discard:
     """Parse DISCARD."""
     position = parser.position
@@ -176,6 +185,7 @@ def parse_discard(parser: Parser) -> ast.Discard:
     return ast.Discard(target, position=position)
 
 
+@production("listen, notify, unlisten")
 def parse_listen(parser: Parser) -> ast.Statement:
     """Parse LISTEN, UNLISTEN or NOTIFY."""
     position = parser.position
@@ -192,6 +202,7 @@ def parse_listen(parser: Parser) -> ast.Statement:
     return ast.Notify(channel, payload, position=position)
 
 
+@production("call")
 def parse_call(parser: Parser) -> ast.Call:
     """Parse CALL."""
     position = parser.position
@@ -218,6 +229,7 @@ def parse_call(parser: Parser) -> ast.Call:
     return ast.Call(call, position=position)
 
 
+@production("do")
 def parse_do(parser: Parser) -> ast.Do:
     """Parse DO."""
     position = parser.position

@@ -8,9 +8,11 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Constant
 from frontend.sql.parser.commands.transactions import parse_transaction_modes
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 
+@production("set")
 def parse_set(parser: Parser) -> ast.Statement:
     """Parse SET, including SET TRANSACTION and SET CONSTRAINTS."""
     position = parser.position
@@ -158,6 +160,7 @@ def _parse_zone(parser: Parser) -> list[ast.Expression] | None:
     return [Constant(kind, text, position=position)]
 
 
+@production("reset")
 def parse_reset(parser: Parser) -> ast.Reset:
     """Parse RESET."""
     position = parser.position
@@ -179,6 +182,7 @@ def _parse_variable_or_all(parser: Parser) -> str | None:
     return parse_variable_name(parser)
 
 
+@production("show")
 def parse_show(parser: Parser) -> ast.Show:
     """Parse SHOW."""
     position = parser.position

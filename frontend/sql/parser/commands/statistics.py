@@ -6,14 +6,34 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
-from frontend.sql.parser.commands.clauses import parse_role
+from frontend.sql.parser.commands.clauses import parse_alter_named
 from frontend.sql.parser.commands.tables import parse_key_expression
+from frontend.sql.parser.productions import production
 
 if TYPE_CHECKING:
     from frontend.sql.parser.queries import Parser
 
 
-def parse_create_statistics(parser: Parser) -> ast.CreateStatistics:
+class CreateStatistics(ast.Statement):
+    """CREATE STATISTICS. `names` is empty if the statement gives no name."""
+
+    names: list[str]
+    kinds: list[str]
+    expressions: list[ast.Expression]
+    relation: ast.RelationName
+    if_not_exists: bool = False
+
+
+class AlterStatistics(ast.Statement):
+    """ALTER STATISTICS … SET STATISTICS."""
+
+    names: list[str]
+    target: int
+    if_exists: bool = False
+
+
+@production("create statistics")
+def parse_create_statistics(parser: Parser) -> CreateStatistics:
     """Parse CREATE STATISTICS."""
     position = parser.position
     parser.expect("create", "statistics")
@@ -28,26 +48,20 @@ def parse_create_statistics(parser: Parser) -> ast.CreateStatistics:
     item, *others = parser.from_list()
     if others or not isinstance(item, ast.TableItem) or item.sample is not None:
         raise SqlError("0A000", "only a single relation is allowed in CREATE STATISTICS")
-    return ast.CreateStatistics(names, kinds, expressions, item.relation, if_not_exists, position=position)
+    return CreateStatistics(names, kinds, expressions, item.relation, if_not_exists, position=position)
 
 
-def parse_alter_statistics(parser: Parser) -> ast.AlterStatistics:
+@production("alter statistics")
+def parse_alter_statistics(parser: Parser) -> ast.Statement:
     """Parse ALTER STATISTICS."""
     position = parser.position
     parser.expect("alter", "statistics")
     if_exists = parser.if_exists()
-    result = ast.AlterStatistics(parser.qualified_name(), if_exists, position=position)
-    if not if_exists and parser.accept("rename"):
-        parser.expect("to")
-        result.new_name = parser.name()
-    elif not if_exists and parser.accept("owner"):
-        parser.expect("to")
-        result.owner = parse_role(parser)
-    else:
-        parser.expect("set")
-        if not if_exists and parser.accept("schema"):
-            result.schema = parser.name()
-        else:
-            parser.expect("statistics")
-            result.target = parser.signed_integer()
-    return result
+    names = parser.qualified_name()
+    if not if_exists and parser.type in ("rename", "owner"):
+        return parse_alter_named(parser, "statistics", names, position)
+    parser.expect("set")
+    if not if_exists and parser.accept("schema"):
+        return ast.SetSchema("statistics", parser.name(), names=names, position=position)
+    parser.expect("statistics")
+    return AlterStatistics(names, parser.signed_integer(), if_exists, position=position)

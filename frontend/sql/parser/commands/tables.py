@@ -15,6 +15,7 @@ from frontend.sql.parser.commands.clauses import (
     parse_with_data,
 )
 from frontend.sql.parser.commands.session import parse_execute
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES, NEGATABLE
 
@@ -584,6 +585,7 @@ def parse_sequence_option(parser: Parser) -> ast.SequenceOption | None:
     return option
 
 
+@production("create index, create unique")
 def parse_create_index(parser: Parser) -> ast.CreateIndex:
     """Parse CREATE INDEX."""
     position = parser.position

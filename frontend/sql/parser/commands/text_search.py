@@ -5,6 +5,7 @@ from __future__ import annotations
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named, parse_definition
 from frontend.sql.parser.commands.objects import parse_create, parse_unsupported_alter
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 _KINDS = ("configuration", "dictionary")
@@ -17,6 +18,7 @@ def _parse_object(parser: Parser, verb: str) -> tuple[str, list[str]]:
     return kind, parser.qualified_name()
 
 
+@production("create text search")
 def parse_create_text_search(parser: Parser) -> ast.Statement:
     """Parse CREATE TEXT SEARCH."""
     if parser.ahead(3) not in _KINDS:
@@ -26,6 +28,7 @@ def parse_create_text_search(parser: Parser) -> ast.Statement:
     return ast.CreateTextSearch(kind, names, parse_definition(parser), position=position)
 
 
+@production("alter text search")
 def parse_alter_text_search(parser: Parser) -> ast.Statement:
     """Parse ALTER TEXT SEARCH."""
     if parser.ahead(3) not in _KINDS:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.sql.parser import ast
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES
 
@@ -20,6 +21,8 @@ LOCK_MODES = (
 )
 
 
+@production("begin, start, commit, end, rollback, abort")
+@production("savepoint, release, prepare transaction STRING")
 def parse_transaction(parser: Parser) -> ast.Transaction:
     """Parse a transaction control statement, such as BEGIN, COMMIT, ROLLBACK or SAVEPOINT."""
     position = parser.position
@@ -103,6 +106,7 @@ def _parse_isolation_level(
     return "read committed" if parser.one_of("committed", "uncommitted") == "committed" else "read uncommitted"
 
 
+@production("lock")
 def parse_lock(parser: Parser) -> ast.Lock:
     """Parse LOCK."""
     position = parser.position

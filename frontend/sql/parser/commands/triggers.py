@@ -5,6 +5,7 @@ from __future__ import annotations
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.tables import parse_table_constraint_attributes
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 
@@ -93,6 +94,7 @@ def _parse_argument(parser: Parser) -> str:
     return parser.string() if parser.type == "STRING" else parser.label()
 
 
+@production("alter trigger")
 def parse_alter_trigger(parser: Parser) -> ast.Rename:
     """Parse ALTER TRIGGER … RENAME TO."""
     position = parser.position

@@ -5,9 +5,11 @@ from __future__ import annotations
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named
 from frontend.sql.parser.commands.tables import parse_column_constraints
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 
+@production("create type")
 def parse_create_type(parser: Parser) -> ast.Statement:
     """Parse CREATE TYPE."""
     position = parser.position
@@ -88,6 +90,7 @@ def _parse_attribute_action(parser: Parser) -> ast.AttributeAction:
     return result
 
 
+@production("create domain")
 def parse_create_domain(parser: Parser) -> ast.Statement:
     """Parse CREATE DOMAIN."""
     position = parser.position
@@ -100,6 +103,7 @@ def parse_create_domain(parser: Parser) -> ast.Statement:
     return ast.CreateDomain(names, type_name, column.constraints, column.collation, position=position)
 
 
+@production("alter domain")
 def parse_alter_domain(parser: Parser) -> ast.Statement:
     """Parse ALTER DOMAIN."""
     position = parser.position
@@ -153,6 +157,7 @@ def _parse_domain_constraint(parser: Parser) -> ast.Constraint:
     return result
 
 
+@production("alter type")
 def parse_alter_type(parser: Parser) -> ast.Statement:
     """Parse ALTER TYPE."""
     position = parser.position

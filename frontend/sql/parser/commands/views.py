@@ -5,6 +5,7 @@ from __future__ import annotations
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_relation_options, parse_with_data
+from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
 
@@ -34,6 +35,7 @@ def parse_create_view(parser: Parser, position: int, replace: bool, persistence:
     return result
 
 
+@production("create materialized")
 def parse_create_materialized_view(parser: Parser) -> ast.CreateMaterializedView:
     """Parse CREATE MATERIALIZED VIEW."""
     position = parser.position
@@ -53,6 +55,7 @@ def parse_create_materialized_view(parser: Parser) -> ast.CreateMaterializedView
     )
 
 
+@production("refresh")
 def parse_refresh(parser: Parser) -> ast.RefreshMaterializedView:
     """Parse REFRESH MATERIALIZED VIEW."""
     position = parser.position
