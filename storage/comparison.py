@@ -15,9 +15,10 @@ from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.messages import ERASED_PREFIXES, ERASURE_KEY
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, timestamp_of
 from storage.mvcc import version_archive
+from storage.mvcc.catalog_history import owned_prefixes
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
 from storage.mvcc.row_counts import record_key
-from storage.view import StorageView, owned_prefixes
+from storage.view import StorageView
 
 _FIRST_USER_STORAGE = struct.pack(">I", FIRST_USER_STORAGE_ID)
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
@@ -89,7 +90,7 @@ def differing_versions(view: StorageView, replayed: StorageView, *, limit: int =
     """
     differences: list[Difference] = []
     snapshot = min(view.frontier.commit_ts, replayed.frontier.commit_ts)
-    owned = owned_prefixes(replayed.load_catalogs(snapshot))
+    owned = owned_prefixes(replayed.history.load_catalogs(snapshot))
     shared = Bounds(max(view.bounds.low, replayed.bounds.low), min(view.bounds.high, replayed.bounds.high))
     erased_us = max(int.from_bytes(each.store.get(ERASURE_KEY, each.snapshot) or b"") for each in (view, replayed))
     for key, ours, theirs in _merged(contents(view, snapshot, shared), contents(replayed, snapshot, shared)):
@@ -115,10 +116,10 @@ def miscounts(view: StorageView, scanned: StorageView) -> list[Difference]:
     """
     differences = []
     for table in scanned.catalogs.tables():
-        noted, found = view.row_count(table.storage).rows, scanned.count_rows(table.storage)
+        noted, found = view.sizes.row_count(table.storage).rows, scanned.sizes.count_rows(table.storage)
         if noted != found:
             differences.append(Difference(record_key(table.storage), str(noted).encode(), str(found).encode()))
-    sizes = finish(view.measure_sizes())
+    sizes = finish(view.sizes.measure_sizes())
     for prefix in sorted(owned_prefixes(scanned.catalogs)):
         noted, found = sizes.get(prefix, 0), _count_bytes(scanned, prefix)
         if noted != found:

@@ -11,13 +11,17 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from pathlib import Path
 
 from rocksdict import WriteBatch
 
+from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import write_batch
+from storage.encoding.messages import ERASED_PREFIXES
+from storage.encoding.versions import SENTINEL, key_of, timestamp_of, write_batch
+from storage.mvcc.catalog_history import owned_prefixes
+from storage.mvcc.garbage import dropped_record
 from storage.view import StorageView
 
 ERASED_KEY = keys.prefix(0, 14)
@@ -56,9 +60,9 @@ async def erase_view(
         elif has_searched:
             break
         else:
-            view.drop_unowned(before_us)
+            drop_unowned(view, before_us)
             has_searched = True
-    steps = view.delete_quotations(before_us)
+    steps = _delete_quotations(view, before_us)
     while not view.is_closed and next(steps, steps) is None:  # noqa: ASYNC110 - a pause between slices
         await asyncio.sleep(PAUSE_SECONDS)
     while not view.is_closed and (lack := await _rewrite_files(view)):
@@ -72,6 +76,33 @@ async def erase_view(
         batch.put(ERASED_KEY, before_us.to_bytes(8))
         write_batch(view.written_database(), batch)
         view.flush()  # in one step with the write, so that `erased_us` is true only with the new MANIFEST
+
+
+def drop_unowned(view: StorageView, before_us: int) -> None:
+    """Queue for `collect` the rows and index entries from before a timestamp (µs) that belong to no relation.
+
+    Builds up to 4c2a684d left them behind if one transaction both filled and dropped the relation. All large
+    transactions from before the timestamp must have been moved.
+    """
+    snapshot = min(max(before_us - 1, view.horizon), view.snapshot)
+    owned = owned_prefixes(view.history.load_catalogs(snapshot))
+    batch, iterator = WriteBatch(raw_mode=True), view.written_database().iter()
+    iterator.seek(keys.prefix(FIRST_USER_STORAGE_ID, 0))
+    while (stored := key_of(iterator, view.files.database)) != SENTINEL:
+        place = stored[: keys.PREFIX_LENGTH]
+        commit_ts = timestamp_of(stored) or view.store.direct_loads.get(place, before_us)  # or it is uncommitted
+        if place not in owned and commit_ts < before_us and not view.is_known(place):
+            batch.put(*dropped_record(place, commit_ts))
+        iterator.seek(keys.successor(place))
+    write_batch(view.files.database, batch)
+
+
+def _delete_quotations(view: StorageView, before_us: int, keys_max: int = 1000) -> Iterator[None]:
+    """Delete the statistics, messages and notifications from before a timestamp, yielding between batches."""
+    for prefix in ERASED_PREFIXES:
+        view.written_database()
+        yield from view.garbage.delete_older(prefix, before_us, keys_max)
+    view.store.drop_caches()
 
 
 def _undecided(view: StorageView) -> set[int]:
@@ -93,10 +124,10 @@ async def _rewrite_files(view: StorageView) -> str:
     """Flush the view and replace all its files. Return what is lacking for that, or ""."""
     if not await _flush(view):
         return ""
-    if shutil.disk_usage(view.path).free < min(view.rocksdb_property("rocksdb.live-sst-files-size"), ROOM_BYTES):
+    if shutil.disk_usage(view.path).free < min(view.files.rocksdb_property("rocksdb.live-sst-files-size"), ROOM_BYTES):
         return "free disk space to rewrite the tables' files: as much as they take, or 1 GiB"
     old = _live_files(view)
-    await view.compact()
+    await view.files.compact()
     if not view.is_closed and old & _live_files(view):
         return f"RocksDB, which could not rewrite all files (see {view.path / 'LOG'})"
     return ""

@@ -280,7 +280,7 @@ class Retention:
             if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
                 return holder
             if self._view is not None and self.recovery is None and not self._path.exists():
-                needed_bytes = self._view.rocksdb_property("rocksdb.live-sst-files-size")
+                needed_bytes = self._view.files.rocksdb_property("rocksdb.live-sst-files-size")
                 if shutil.disk_usage(self._path.parent).free < needed_bytes:
                     return "free disk space for the base snapshot, which is as large as the tables"
             if not await self._prepare(point):

@@ -45,7 +45,7 @@ class SpaceRecovery:
 
     @property
     def _table_bytes(self) -> int:
-        return self._view.rocksdb_property("rocksdb.live-sst-files-size") + self._view.memtable_bytes
+        return self._view.files.rocksdb_property("rocksdb.live-sst-files-size") + self._view.files.memtable_bytes
 
     @property
     def _has_room_for_copy(self) -> bool:
@@ -55,7 +55,7 @@ class SpaceRecovery:
     def _can_flush(self) -> bool:
         """Check whether a flush would succeed. RocksDB accepts no further write after one has failed."""
         self._disk.measure()
-        return self._disk.free_bytes > 2 * self._view.memtable_bytes
+        return self._disk.free_bytes > 2 * self._view.files.memtable_bytes
 
     async def covers(self, position: int, event_bytes: int) -> bool:
         """Share the base snapshot if there is no room to apply events to it. Return True if it now has `position`.
@@ -106,11 +106,11 @@ class SpaceRecovery:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             view.store.release()  # on a node without writes, its iterator would keep replaced files forever
-            has_dropped = view.dropped_count != dropped_count and not self._has_room_for_copy
+            has_dropped = view.garbage.dropped_count != dropped_count and not self._has_room_for_copy
             if (has_dropped or (self._disk.is_tight and view.horizon != horizon)) and self._can_flush:
-                horizon, dropped_count = view.horizon, view.dropped_count
+                horizon, dropped_count = view.horizon, view.garbage.dropped_count
                 await view.flush_async()
-                await view.reclaim_space()
+                await view.files.reclaim_space()
 
     async def tend_base(self, lock: Callable[[], AbstractAsyncContextManager[object]]) -> None:
         """Share the base snapshot whenever the disk is tight, and copy it when there is room again, until canceled.

@@ -50,9 +50,9 @@ def read_counters(position: int, gateway: Gateway | None) -> Counters:
         return Counters(time.monotonic(), (position, 0, 0, 0), [])
     from frontend.wire.codec.messages import errors_sent  # only SQL nodes load the protocol
 
-    committed = sum(each.committed for each in gateway.counts.values())
+    committed = sum(each.committed for each in gateway.sessions.counts.values())
     totals = position, committed, errors_sent["40001"], gateway.row_locks.waits_count
-    return Counters(time.monotonic(), totals, gateway.commits.buckets)
+    return Counters(time.monotonic(), totals, gateway.committer.commits.buckets)
 
 
 class MetricHistory:

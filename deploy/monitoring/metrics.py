@@ -140,7 +140,7 @@ class Metric(NamedTuple):
 
 def transactions_open(gateway: Gateway) -> int:
     """Count the sessions that are inside a transaction block."""
-    return sum(session.transaction_status != "I" for session in gateway.sessions)
+    return sum(session.transaction_status != "I" for session in gateway.sessions.open)
 
 
 def lock_waiting(gateway: Gateway) -> int:
@@ -149,7 +149,7 @@ def lock_waiting(gateway: Gateway) -> int:
 
 
 def _outcomes(gateway: Gateway) -> dict[str, float]:
-    counts = gateway.counts.values()
+    counts = gateway.sessions.counts.values()
     return {
         "committed": sum(each.committed for each in counts),
         "rolled back": sum(each.rolled_back for each in counts),
@@ -208,7 +208,7 @@ def _stored(name: str) -> Callable[[Node], float | None]:
 
     def total(node: Node) -> float | None:
         view, replicas = node.journal.view, node.journal.range_views or ()
-        return None if view is None else sum(each.rocksdb_property(name) for each in (view, *replicas))
+        return None if view is None else sum(each.files.rocksdb_property(name) for each in (view, *replicas))
 
     return total
 
@@ -301,7 +301,7 @@ METRICS: tuple[Metric, ...] = (
             "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication "
             "and queuing."
         ),
-        lambda node: None if node.gateway is None else node.gateway.commits,
+        lambda node: None if node.gateway is None else node.gateway.committer.commits,
     ),
     Metric(
         "boreal_replication_lag_seconds",
@@ -414,7 +414,9 @@ METRICS: tuple[Metric, ...] = (
         ),
         _backup(lambda record: record.is_overdue(time.time())),
     ),
-    Metric("boreal_sessions", "gauge", "Connected client sessions.", _served(lambda gateway: len(gateway.sessions))),
+    Metric(
+        "boreal_sessions", "gauge", "Connected client sessions.", _served(lambda gateway: len(gateway.sessions.open))
+    ),
     Metric("boreal_transactions_open", "gauge", "Sessions inside a transaction block.", _served(transactions_open)),
     Metric(
         "boreal_transactions",
@@ -427,7 +429,7 @@ METRICS: tuple[Metric, ...] = (
         "boreal_followers",
         "gauge",
         "Change stream (CDC) consumers on this node: HTTP streams and replication connections.",
-        _served(lambda gateway: len(gateway.stream.followers) if gateway.stream is not None else 0),
+        _served(lambda gateway: len(gateway.backend.stream.followers) if gateway.backend.stream is not None else 0),
     ),
     Metric(
         "boreal_errors",
@@ -501,7 +503,7 @@ METRICS: tuple[Metric, ...] = (
         "boreal_cached_plans",
         "gauge",
         "Plans in the shared plan caches.",
-        _served(lambda gateway: len(gateway.plans.entries) + len(gateway.prepared_plans.entries)),
+        _served(lambda gateway: len(gateway.planner.plans.entries) + len(gateway.planner.prepared_plans.entries)),
     ),
     Metric(
         "boreal_view_memtable_bytes",
@@ -525,13 +527,13 @@ METRICS: tuple[Metric, ...] = (
         "boreal_reads_by_clock",
         "gauge",
         "1 if strong reads use the `clock` read path; 0 if they ask the leader or need no confirmation.",
-        _served(lambda gateway: gateway.reads.path == "clock"),
+        _served(lambda gateway: gateway.backend.reads.path == "clock"),
     ),
     Metric(
         "boreal_clock_trusted",
         "gauge",
         "1 if comparison with the other members' clocks shows that this host's clock is within its error bound.",
-        _served(lambda gateway: gateway.reads.clock_trusted),
+        _served(lambda gateway: gateway.backend.reads.clock_trusted),
     ),
     Metric(
         "boreal_clock_distrusted",

@@ -80,7 +80,6 @@ class Client(JournalPart):
         except ConnectionError as error:
             raise NoMember(str(error)) from error
         self.view = self._open_view(context.directory / SYSTEM_NAME, seed)
-        context.closing.callback(self.view.close)
         context.closing.push_async_callback(client.stop)  # before the view is closed, which it writes to
         await self._follow()
         self.probe_with(client.barrier)
@@ -98,7 +97,7 @@ class Client(JournalPart):
 
     @abstractmethod
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
-        """Create the system view."""
+        """Create the system view, and have it closed with the node."""
 
     @abstractmethod
     async def _follow(self) -> None:

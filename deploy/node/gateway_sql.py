@@ -11,11 +11,11 @@ from pathlib import Path
 from deploy.monitoring.status import NodeStatus
 from deploy.node.client import Client, write_behind
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
-from deploy.node.sql_part import Backend, SqlPart
+from deploy.node.sql_part import SqlPart
 from deploy.node.strong_reads import RemoteReads
+from frontend.gateway.backend import Backend
 from frontend.gateway.node_leases import NodeLease, gateways_in
 from frontend.gateway.region import Region
-from frontend.stream.retention import SlotRetention
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
@@ -33,19 +33,21 @@ _POLL_SECONDS = 0.005
 class GatewayClient(Client):
     """The journal client of a stateless gateway, with its leased node number."""
 
-    view: GatewayView
+    remote: GatewayView
     lease: NodeLease
     log: RemoteEventLog
 
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
         cache_bytes, timeout_seconds = self.config.cache_bytes, self.config.storage_timeout_seconds
-        return GatewayView(
+        self.remote = GatewayView(
             path, seed, self.endpoint, cache_bytes=cache_bytes, timeout_seconds=timeout_seconds, later=write_behind
         )
+        self.context.closing.callback(self.remote.close)
+        return self.remote.view
 
     async def _follow(self) -> None:
         client, view, context = self.client, self.view, self.context
-        client.subscribe(view.apply, view.frontier.position, commit_ts=view.frontier.commit_ts, rows=False)
+        client.subscribe(self.remote.apply, view.frontier.position, commit_ts=view.frontier.commit_ts, rows=False)
         self.log = RemoteEventLog(client)
         self.lease = NodeLease(view, client, context.environment.clock, self.name, self.address, self.config.region)
         await self.lease.acquire(partial(client.call, TRANSACTION_ID, 0, int))
@@ -75,23 +77,28 @@ class GatewaySql(SqlPart):
         self._part = part
         clock, roster = client.environment.clock, partial(gateways_in, view, config.region)
         backend = Backend(
-            view,
-            JournalAdapter(client),
-            HistoryAdapter(part.log, client.closed_now_us),
-            lease.ids,
-            lease.number,
-            RemoteReads(client),
-            JournalTailer(part.log, view),
-            Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us),
+            view=view,
+            remote=part.remote,
+            journal=JournalAdapter(client),
+            history=HistoryAdapter(part.log, client.closed_now_us),
+            next_transaction_id=lease.ids.next,
+            several_ids=lease.ids.several,
+            node_id=lease.number,
+            reads=RemoteReads(client),
+            stream=JournalTailer(part.log, view),
+            region=Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us),
+            hurry=partial(client.barrier, lambda _: None),
+            is_multi_region=client.is_multi_region,
+            member_formats=client.member_formats,
+            begin_derivation=lambda txid, snapshot: None,  # only a member has the rows
+            member_room_bytes=lambda: 0,
+            fetch_ranges=part.fetch_ranges,
+            leads=self.leads,
+            in_background=part.lifetime.in_background,
+            later=part.lifetime.later,
+            monotonic=clock.monotonic,
         )
-        super().__init__(part, backend, limits, has_tls=has_tls)
-        self.gateway.region_locks.frontier.hurry = partial(client.barrier, lambda _: None)
-        self.gateway.usage.is_multi_region = client.is_multi_region
-        self.gateway.member_formats = client.member_formats
-        self.gateway.slot_retention = SlotRetention(  # only to report the state of slots; the members enforce it
-            self.gateway.slots, part.log, bytes_max=config.slot_bytes_max, retention_us=self.context.retention_us
-        )
-        part.oldest_snapshot = self.gateway.oldest_snapshot
+        super().__init__(part, backend, lease.ids, limits, has_tls=has_tls)
 
     @property
     def waiting_for(self) -> str:
@@ -100,7 +107,7 @@ class GatewaySql(SqlPart):
         A gateway that can read some ranges stays ready. All others would lack the same ranges, so a load balancer would
         be left with none.
         """
-        router = self._part.view.store.router
+        router = self._part.remote.router
         if not router.range_map.nodes:
             return 'the first storage node; start a node with roles = ["storage"]'
         if router.unreadable_count == len(router.range_map.ranges):
@@ -110,7 +117,7 @@ class GatewaySql(SqlPart):
     def describe(self, status: NodeStatus) -> None:
         """Fill in the fields of the status that concern sessions and their reads."""
         super().describe(status)
-        status.ranges_unreadable = self._part.view.store.router.unreadable_count
+        status.ranges_unreadable = self._part.remote.router.unreadable_count
 
     def _granting_leader(self) -> Peer | None:
         client = self._part.client
@@ -131,9 +138,9 @@ class GatewaySql(SqlPart):
         await asyncio.gather(self.gateway.region.join(members), self._find_storage())
 
     async def _find_storage(self) -> None:
-        router, deadline = self._part.view.store.router, time.monotonic() + self.config.join_seconds
+        router, deadline = self._part.remote.router, time.monotonic() + self.config.join_seconds
         while self.waiting_for and time.monotonic() < deadline:
             for link in router.links.values():  # the view does this only once a second
                 router.connect(link)
             await asyncio.sleep(_POLL_SECONDS)
-        await self._part.view.start(self.gateway.oldest_snapshot)
+        await self._part.remote.start(self.gateway.oldest_snapshot)

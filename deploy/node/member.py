@@ -172,7 +172,7 @@ class Member(JournalPart):
         return self.replica.events.written_lsn - self.replica.events.first_lsn
 
     def _view_bytes(self, name: str) -> int:
-        return self.view.rocksdb_property(name) if self.view is not None and not self.view.is_closed else 0
+        return self.view.files.rocksdb_property(name) if self.view is not None and not self.view.is_closed else 0
 
     @property
     def journal_fills_disk(self) -> bool:

@@ -8,18 +8,19 @@ from typing import TYPE_CHECKING
 
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from frontend.evaluation.strong_reads import LocalReads
+from frontend.gateway.backend import Backend
 from frontend.gateway.node_leases import gateways_in
 from frontend.gateway.region import Region
-from frontend.stream.retention import SlotRetention
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
+from storage.cache.column_pages import ReadAhead
 
 if TYPE_CHECKING:
     from journal.proposals.large_transaction import LargeTransaction
 
 from deploy.node.member import Member
-from deploy.node.sql_part import Backend, SqlPart
+from deploy.node.sql_part import SqlPart
 
 READ_AHEAD_SECONDS = 0.5
 _DERIVE_FORMAT = 3  # see `journal.raft.transport.RECORD_FORMAT`
@@ -32,32 +33,36 @@ class MemberSql(SqlPart):
         config, replica, view, clock = member.config, member.replica, member.view, member.context.environment.clock
         assert view is not None
         self._replica = replica
+        self._ahead = ReadAhead(view.store)
         self._services = member.gateway_services
-        region = Region(config.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us)
+        ids = replica.transaction_ids
         backend = Backend(
-            view,
-            JournalAdapter(replica, retries=bool(config.members)),
-            HistoryAdapter(replica.events, replica.reads.closed_now_us),
-            replica.transaction_ids,
-            config.node_id,
-            member.reads or LocalReads(),
-            JournalTailer(replica.events, view, replica.applier.mark_active),
-            region,
+            view=view,
+            remote=None,
+            journal=JournalAdapter(replica, retries=bool(config.members)),
+            history=HistoryAdapter(replica.events, replica.reads.closed_now_us),
+            next_transaction_id=ids.next,
+            several_ids=ids.several,
+            node_id=config.node_id,
+            reads=member.reads or LocalReads(),
+            stream=JournalTailer(replica.events, view, replica.applier.mark_active),
+            region=Region(config.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us),
+            hurry=partial(replica.reads.barrier, lambda _: None),
+            is_multi_region=replica.transport.is_multi_region if config.members else lambda: False,
+            member_formats=replica.transport.member_formats if config.members else dict,
+            begin_derivation=self._begin_derivation,
+            member_room_bytes=replica.space.least_room_bytes,
+            fetch_ranges=member.fetch_ranges,
+            leads=self.leads,
+            in_background=member.lifetime.in_background,
+            later=member.lifetime.later,
+            monotonic=clock.monotonic,
         )
-        super().__init__(member, backend, limits, has_tls=has_tls)
-        gateway = self.gateway
-        gateway.region_locks.frontier.hurry = partial(replica.reads.barrier, lambda _: None)
-        gateway.begin_derivation = self._begin_derivation
-        gateway.member_room_bytes = replica.space.least_room_bytes
+        super().__init__(member, backend, ids, limits, has_tls=has_tls)
         if config.members:
-            gateway.usage.is_multi_region = replica.transport.is_multi_region
-            gateway.member_formats = replica.transport.member_formats
             self.cancel_elsewhere = replica.broadcast_note
         replica.on_note = self.registry.forwarded
-        gateway.slot_retention = member.slot_retention = SlotRetention(
-            gateway.slots, replica.events, bytes_max=config.slot_bytes_max, retention_us=self.context.retention_us
-        )
-        member.oldest_snapshot = gateway.oldest_snapshot
+        member.slot_retention = self.gateway.slot_retention
 
     def _begin_derivation(self, txid: int, snapshot: int) -> LargeTransaction | None:
         return self._replica.begin_large(txid, snapshot) if self._replica.transport.all_read(_DERIVE_FORMAT) else None
@@ -95,7 +100,7 @@ class MemberSql(SqlPart):
         view, lifetime = self.gateway.view, self._replica.lifetime
         if not lifetime.running:
             return
-        if view.read_ahead():
+        if self._ahead.step(view.snapshot):
             lifetime.in_background(self._read_ahead)
         else:
             lifetime.later(READ_AHEAD_SECONDS, self._read_ahead)

@@ -257,7 +257,7 @@ class Node:
         self._draining = True
         self.disk.measure()  # stopping may need the space of the ballast file
         if self.gateway is not None:
-            self.gateway.draining = True
+            self.gateway.sessions.draining = True
         await self.journal.hand_over()
         if self.http is not None:
             await self.http.drain()
@@ -409,7 +409,7 @@ class Node:
             draining=self._draining,
             leader=False,
             name=config.name,
-            node_id=gateway.node_id if gateway is not None else config.node_id if config.is_member else 0,
+            node_id=gateway.backend.node_id if gateway is not None else config.node_id if config.is_member else 0,
             region=config.region,
             roles=config.roles,
             kind=config.kind,

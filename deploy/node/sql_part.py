@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from deploy import VERSION
 from deploy.config import Config, ConfigError
@@ -33,12 +33,12 @@ from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
 from frontend.columnar.files import ColumnFiles
 from frontend.evaluation import large_values
-from frontend.evaluation.strong_reads import StrongReads
 from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
-from frontend.gateway.node_leases import LeaseExpiry, has_expired_leases
-from frontend.gateway.node_state import Gateway, History, Journal
+from frontend.gateway.backend import Backend
+from frontend.gateway.node_leases import LeaseExpiry, has_expired_leases, has_left
+from frontend.gateway.node_state import Gateway, GatewayOptions
 from frontend.gateway.plan_cache import PLAN_BYTES_MAX
-from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
+from frontend.gateway.region import ANSWER_SECONDS_MAX
 from frontend.offload.calls import CallWorkers
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
@@ -86,19 +86,6 @@ SLICE_MS_MIN = 0.5
 _CANCEL = "cancel request"
 
 
-class Backend(NamedTuple):
-    """What a gateway needs of the journal and of storage. See `Gateway` for the fields."""
-
-    view: StorageView
-    journal: Journal
-    history: History
-    transaction_ids: TransactionIds
-    node_id: int
-    reads: StrongReads
-    stream: JournalTailer | None
-    region: Region
-
-
 class SqlPart(ABC):
     """A gateway and its listener.
 
@@ -108,7 +95,9 @@ class SqlPart(ABC):
         listener, port: None and 0 until `listen`.
     """
 
-    def __init__(self, journal: JournalPart, backend: Backend, limits: WireLimits, *, has_tls: bool) -> None:
+    def __init__(
+        self, journal: JournalPart, backend: Backend, ids: TransactionIds, limits: WireLimits, *, has_tls: bool
+    ) -> None:
         self.context = context = journal.context
         self.config = context.config
         self.registry = CancelRegistry(
@@ -119,11 +108,14 @@ class SqlPart(ABC):
         self._journal = journal
         self._limits = limits
         self._webhooks: WebhookSenders | None = None
-        backend.view.assume_locale(_initial_locale(self.config))
-        self.gateway = gateway = self._gateway(backend, has_tls)
+        backend.view.history.assume_locale(_initial_locale(self.config))
+        workers = self._worker_pool(ids, backend.view)
+        watchdog = Watchdog(workers, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000, context.memory.free_bytes)
+        self.gateway = gateway = self._gateway(backend, workers, watchdog, has_tls)
+        journal.oldest_snapshot = gateway.oldest_snapshot
         self._usage_saver = UsageSaver(gateway.usage)
         gateway.statement_statistics.load(context.directory / STATEMENTS_NAME)
-        gateway.watchdog = self._watch(gateway.workers)
+        self._watch(watchdog)
         context.closing.callback(gateway.index_builds.stop)  # before the watchdog and the workers
         self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
         self._job_lease: JobLease | None = None
@@ -147,7 +139,7 @@ class SqlPart(ABC):
 
     def _job_grantor(self) -> Peer | None:
         """Return the member to ask for the job lease. Only a region's coordinator asks: it is the last to go."""
-        is_fit = self.gateway.region.coordinator is None and not (self.gateway.draining or self.waiting_for)
+        is_fit = self.gateway.region.coordinator is None and not (self.gateway.sessions.draining or self.waiting_for)
         return self._granting_leader() if is_fit else None
 
     def _forward_cancel(self, key: bytes) -> None:
@@ -168,7 +160,7 @@ class SqlPart(ABC):
         """Return what sessions lack besides a quorum, or ""."""
         return ""
 
-    def _gateway(self, backend: Backend, has_tls: bool) -> Gateway:
+    def _gateway(self, backend: Backend, workers: WorkerPool, watchdog: Watchdog, has_tls: bool) -> Gateway:
         config, directory = self.config, self.context.directory
         overflow = Overflow(
             directory / "transactions",
@@ -184,13 +176,12 @@ class SqlPart(ABC):
             logger.warning("commit_failure_share is %g: commits will fail on purpose", config.commit_failure_share)
             defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(config.commit_failure_share)}
             profile = replace(profile, defaults=defaults)
-        gateway = Gateway(
-            backend.view,
-            backend.journal,
-            backend.history,
-            backend.transaction_ids.next,
-            several_ids=backend.transaction_ids.several,
-            node_id=backend.node_id,
+        column_files, disk = None, self.context.disk
+        if backend.stream is not None and backend.remote is None:
+            column_files = ColumnFiles(
+                directory / COLUMNS_NAME, backend.view, backend.stream.log, lambda: disk.room_bytes
+            )
+        options = GatewayOptions(
             transaction_bytes_max=overflow.memory_bytes_max,
             overflow=overflow,
             temporary_bytes_max=config.temporary_bytes_max,
@@ -199,8 +190,6 @@ class SqlPart(ABC):
             temporary_directory=temporary_directory,
             usage_directory=directory / "usage" if config.is_member else None,  # a leased number's are in the journal
             statistics_directory=directory / "statistics",
-            reads=backend.reads,
-            monotonic=self.context.environment.clock.monotonic,
             facts={
                 **profile.facts,
                 "boreal.profile": config.profile,
@@ -215,30 +204,23 @@ class SqlPart(ABC):
                 "ssl": "on" if has_tls else "off",
                 "ssl_ca_file": config.tls_client_ca_file,
             },
-            workers=self._worker_pool(backend.transaction_ids, backend.view),
-            stream=backend.stream,
             cluster=config.cluster,
             is_alone=not config.members,
             profile=profile,
-            region=backend.region,
+            column_files=column_files,
+            slot_bytes_max=config.slot_bytes_max,
+            retention_us=self.context.retention_us,
+            access_rules=partial(read_rules, config),
+            name_mappings=partial(read_mappings, config),
         )
+        gateway = Gateway(backend, options, workers, watchdog)
         self.context.memory.worker_ids = lambda: [worker.pid for worker in gateway.workers.running]
         self.context.memory.relieve = partial(end_largest, gateway)
         self.context.memory.cache_ids, self.context.memory.shed = gateway.columns.process_ids, gateway.columns.shed
         self.context.closing.push_async_callback(gateway.columns.close)
-        if backend.stream is not None and not backend.view.store.is_remote:
-            disk = self.context.disk
-            gateway.columns.files = ColumnFiles(
-                directory / COLUMNS_NAME, backend.view, backend.stream.log, lambda: disk.room_bytes
-            )
         serve_activity(gateway)
         serve_lock_views(gateway)
         serve_lock_waits(gateway)
-        builds, lifetime = gateway.index_builds, self._journal.lifetime
-        builds.leads, builds.run_in_background, builds.later = self.leads, lifetime.in_background, lifetime.later
-        gateway.fetch_ranges = self._journal.fetch_ranges
-        gateway.access_rules = partial(read_rules, config)
-        gateway.name_mappings = partial(read_mappings, config)
         return gateway
 
     def _worker_pool(self, transaction_ids: TransactionIds, view: StorageView) -> WorkerPool:
@@ -260,13 +242,11 @@ class SqlPart(ABC):
         self.context.closing.callback(large_values.disable_size_checks)
         return workers
 
-    def _watch(self, workers: WorkerPool) -> Watchdog:
+    def _watch(self, watchdog: Watchdog) -> None:
         """Start the watchdog that detects long statements and measures how long the event loop is blocked."""
-        watchdog = Watchdog(workers, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000, self.context.memory.free_bytes)
         if threading.current_thread() is threading.main_thread():
             watchdog.start(asyncio.get_running_loop())
             self.context.closing.callback(watchdog.stop)
-        return watchdog
 
     async def listen(self, admission: Authenticator, tls: ServerTls | None, client_count: Callable[[], int]) -> str:
         """Start the PostgreSQL listener. Return the directory of its Unix socket, or its host if it has none.
@@ -321,7 +301,7 @@ class SqlPart(ABC):
         which roles and databases exist. If the node cannot confirm that its catalog is current, the login uses the
         local catalog, because AS OF reads also need a login.
         """
-        catalog, reads = self.gateway.view.catalogs.first, self.gateway.reads
+        catalog, reads = self.gateway.view.catalogs.first, self.gateway.backend.reads
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
         if not reads.waits or (startup.authentication == "trust" and is_known):
             return False
@@ -337,8 +317,8 @@ class SqlPart(ABC):
     def run(self) -> None:
         """Start the background work."""
         gateway, spawn = self.gateway, self.context.spawn
-        if gateway.stream is not None:
-            spawn(self._send_webhooks(gateway, gateway.stream))
+        if gateway.backend.stream is not None:
+            spawn(self._send_webhooks(gateway, gateway.backend.stream))
         spawn(self._periodic_cleanup(gateway))
         spawn(keep_running(lambda: self._analyze(gateway)))
         spawn(keep_running(self._usage_saver.run))
@@ -357,7 +337,11 @@ class SqlPart(ABC):
 
     async def _analyze(self, gateway: Gateway) -> None:
         """Keep the planner's table statistics up to date, and delete obsolete files of saved columns."""
-        cluster = Cluster(gateway.journal, gateway.next_transaction_id, self.leads) if self.config.members else None
+        cluster = (
+            Cluster(gateway.backend.journal, gateway.backend.next_transaction_id, self.leads)
+            if self.config.members
+            else None
+        )
         analyst = AutoAnalyze(gateway.view, gateway.statistics, self._journal.lifetime.in_background, cluster)
         while True:
             await asyncio.sleep(ANALYZE_SECONDS)
@@ -371,12 +355,12 @@ class SqlPart(ABC):
         whose database was dropped. Also give the adjudicator the oldest snapshot for which it must keep conflict
         history.
         """
-        expiry = LeaseExpiry(gateway.view, gateway.journal, gateway.next_transaction_id, time.monotonic)
+        expiry = LeaseExpiry(gateway.view, gateway.backend.journal, gateway.backend.next_transaction_id, time.monotonic)
         while True:
             self._keep_number()
             if self.config.members and self.is_in_charge():
                 expiry.poll()
-                gateway.slots.disown_all(gateway.has_left)
+                gateway.slots.disown_all(partial(has_left, gateway.view))
             self._keep_conflicts_since(gateway.oldest_changing_snapshot())
             gateway.slots.clean_up()
             gateway.region.maintain(has_quorum=self._journal.has_joined, is_ready=not self.waiting_for)
@@ -392,7 +376,7 @@ class SqlPart(ABC):
     async def erase(self, before_us: int) -> None:
         """Discard the statistics, conflicts and columns that may have values from before a time. Raises OSError."""
         self.gateway.statistics.erase(before_us)
-        self.gateway.conflicts.erase(before_us)
+        self.gateway.committer.conflicts.erase(before_us)
         await self.gateway.columns.forget()
         self.gateway.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
 
@@ -423,14 +407,14 @@ class SqlPart(ABC):
     def describe(self, status: NodeStatus) -> None:
         """Fill in the fields of the status that concern sessions."""
         gateway = self.gateway
-        status.sessions = len(gateway.sessions)
-        status.transactions_open = sum(session.transaction_status != "I" for session in gateway.sessions)
-        relation, status.refused_per_minute = gateway.conflicts.most_contended(postgres_now() - MINUTE_US)
+        status.sessions = len(gateway.sessions.open)
+        status.transactions_open = sum(session.transaction_status != "I" for session in gateway.sessions.open)
+        relation, status.refused_per_minute = gateway.committer.conflicts.most_contended(postgres_now() - MINUTE_US)
         if relation:
             found = gateway.view.catalogs.find(relation)
             status.refused_for = found.name if found is not None else "a dropped table"
         if status.cluster is not None:
-            status.cluster.read_path = gateway.reads.path
+            status.cluster.read_path = gateway.backend.reads.path
 
     async def drain(self) -> None:
         """Give open transactions `drain_seconds` to finish, then save and return what the gateway holds."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 from deploy.monitoring.status import NodeStatus
@@ -13,7 +14,7 @@ from journal.errors import CorruptData
 from storage.ranges.range_map import StorageNodeRecord
 from storage.ranges.read_server import ReadServer
 from storage.ranges.storage_node import StorageLimits, StorageNode
-from storage.ranges.system_view import SystemView
+from storage.ranges.system_view import open_system_view
 from storage.view import Seed, StorageView
 
 _POLL_SECONDS = 0.02
@@ -26,7 +27,7 @@ class StoragePart(Client):
     reads: ReadServer
 
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
-        return SystemView(path, seed, later=write_behind)
+        return self.context.closing.enter_context(closing(open_system_view(path, seed, later=write_behind)))
 
     async def _follow(self) -> None:
         config, context = self.config, self.context
@@ -81,4 +82,6 @@ class StoragePart(Client):
         """Fill in the connection to the members, and the replicas."""
         super().describe(status)
         status.replicas = len(self.range_views)
-        status.replica_bytes = sum(view.rocksdb_property("rocksdb.live-sst-files-size") for view in self.range_views)
+        status.replica_bytes = sum(
+            view.files.rocksdb_property("rocksdb.live-sst-files-size") for view in self.range_views
+        )

@@ -122,7 +122,12 @@ class _GatewayProcess:
         clients += node.http.connection_count if node.http is not None else 0
         # The lock manager is in use as long as any node of the region writes.
         uses, self._uses = self._uses, (listener.admitted_count, gateway.region_locks.messages_count)
-        if listener.connections or gateway.http_streams or uses != self._uses or any(gateway.region_locks.owners()):
+        if (
+            listener.connections
+            or gateway.sessions.http_streams
+            or uses != self._uses
+            or any(gateway.region_locks.owners())
+        ):
             self._used_at = now
         return Load(
             busy=max(self._busy, len(listener.connections) / listener.limits.connection_count_max),

@@ -98,12 +98,14 @@ class ColumnFiles:
         """Return the journal's growth since a table was saved, as a share of the limit. It is inf without a file."""
         if (saved := self.saved.get(storage)) is None or saved.position < self._log.first_position:
             return math.inf
-        return (self._log.written_lsn - saved.lsn) / max(JOURNAL_BYTES_MIN, self._view.estimate_bytes(storage) / 2)
+        return (self._log.written_lsn - saved.lsn) / max(
+            JOURNAL_BYTES_MIN, self._view.sizes.estimate_bytes(storage) / 2
+        )
 
     def begin(self, storage: int, formats: frozenset[ColumnFormat]) -> SavedColumns | None:
         """Reserve a file for a table's current rows. Return None during another save or if disk space is low."""
         is_busy = self.writing is not None or self._log.large_behind  # `written_lsn` lacks a queued large event
-        if is_busy or self._room_bytes() < 2 * self._view.estimate_bytes(storage):
+        if is_busy or self._room_bytes() < 2 * self._view.sizes.estimate_bytes(storage):
             return None
         position, commit_ts, _ = self._view.frontier
         self.writing = SavedColumns(storage, formats, position, commit_ts, self._log.written_lsn, layout=1)

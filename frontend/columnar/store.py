@@ -142,9 +142,11 @@ class ColumnStore:
         outcomes: The number of queries that DuckDB has "answered", and that were "refused", for metrics.
     """
 
-    def __init__(self, view: StorageView, bytes_max: int, oldest_snapshot: Callable[[], int]) -> None:
+    def __init__(
+        self, view: StorageView, bytes_max: int, oldest_snapshot: Callable[[], int], files: ColumnFiles | None
+    ) -> None:
         self.outcomes: Counter[str] = Counter()
-        self.files: ColumnFiles | None = None
+        self.files = files
         self._view = view
         self._bytes_max = bytes_max
         self._oldest_snapshot = oldest_snapshot
@@ -183,13 +185,13 @@ class ColumnStore:
 
     def scan_seconds(self, scans: Sequence[TableUse]) -> float:
         """Estimate the CPU time of a query over loaded columns."""
-        return QUERY_SECONDS + SCAN_ROW_SECONDS * sum(self._view.row_count(each.storage).rows for each in scans)
+        return QUERY_SECONDS + SCAN_ROW_SECONDS * sum(self._view.sizes.row_count(each.storage).rows for each in scans)
 
     def price_seconds(self, scans: Sequence[TableUse]) -> float:
         """Estimate the CPU time of a query with that of loading what it lacks. Infinity means that it cannot be."""
         seconds = self.scan_seconds(scans) + (START_SECONDS if self._process is None else 0.0)
         for use in self.lacks(scans):
-            formats, rows = self._formats_for(use), self._view.row_count(use.storage).rows
+            formats, rows = self._formats_for(use), self._view.sizes.row_count(use.storage).rows
             if formats is None or max(self._retry_at.get(each, 0.0) for each in (0, use.storage)) > monotonic():
                 return math.inf
             if rows * (32 + 4 * len(formats)) > self._bytes_max:
@@ -250,7 +252,7 @@ class ColumnStore:
 
     def _renew(self, table: _Columns, *, is_forced: bool) -> None:
         """Drop a table that has a value which DuckDB cannot hold, if a later change may have removed that value."""
-        load_seconds = _load_seconds(self._view.row_count(table.use.storage).rows, table.use.formats)
+        load_seconds = _load_seconds(self._view.sizes.row_count(table.use.storage).rows, table.use.formats)
         if table.has_changed and (is_forced or monotonic() - table.created_at > RENEWAL_FACTOR * load_seconds):
             self._drop(table)
             if self.files is not None:
@@ -436,7 +438,7 @@ class ColumnStore:
             for table in [*self._tables.values()]:
                 if table.sending.locked():
                     continue
-                rows = self._view.row_count(table.use.storage).rows
+                rows = self._view.sizes.row_count(table.use.storage).rows
                 if table.unread_count > 5 * CHANGES_MIN + rows or monotonic() - table.used_at > IDLE_SECONDS_MAX:
                     self._drop(table)
                 elif table.uncompacted_count > CHANGES_MIN + rows // 4:

@@ -117,7 +117,7 @@ class AutoAnalyze:
 
         Also return True after `POLLS_MAX` polls. If the result is False, record the counters for the next poll.
         """
-        changes = self._view.row_count(table.storage).changes
+        changes = self._view.sizes.row_count(table.storage).changes
         quiet_polls = quiet_polls + 1 if changes == changes_before and not self._view.store.layers else 0
         delay = 0 if self._leads() else FOLLOWER_POLLS
         if quiet_polls >= IDLE_POLLS + delay or polls >= POLLS_MAX + delay:
@@ -143,7 +143,7 @@ class AutoAnalyze:
     def analyze(self, tables: Iterable[Table]) -> Iterator[None]:
         """Analyze the tables, yielding after every `CHUNK_ROWS` rows."""
         for table in tables:
-            snapshot, changes = self._view.snapshot, self._view.row_count(table.storage).changes
+            snapshot, changes = self._view.snapshot, self._view.sizes.row_count(table.storage).changes
             low = keys.prefix(table.storage, 0)
             sample = self._view.store.sample(table.storage, snapshot, REMOTE_SAMPLE_ROWS)
             scan = sample or self._view.store.scan(low, keys.successor(low), snapshot)

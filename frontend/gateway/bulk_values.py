@@ -19,8 +19,8 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from frontend.gateway.node_state import Gateway, PlanningContext
     from frontend.gateway.plan_cache import PlannedStatement
+    from frontend.gateway.plan_service import PlanningContext, PlanService
 
 _INTEGERS = (oids.INT2, oids.INT4, oids.INT8)
 
@@ -81,7 +81,7 @@ def _rows(
 
 
 def plan_prepared(
-    gateway: Gateway, context: PlanningContext, values: LongValues, declared: Sequence[int]
+    planner: PlanService, context: PlanningContext, values: LongValues, declared: Sequence[int]
 ) -> PreparedRows | None:
     """Plan a prepared statement independently of its row count; return None to use the regular path.
 
@@ -103,12 +103,12 @@ def plan_prepared(
         types.append(found[0])
         if found[1]:
             unsure.append(place)
-    planned = gateway.plan_long_values(context, values, types)
+    planned = planner.plan_long_values(context, values, types)
     if planned is None or (_rows(context, values, planned, (None,) * count) is None):
         return None
     wanted = list(planned.parameters)
     if unsure:
-        free = gateway.plan_long_values(
+        free = planner.plan_long_values(
             context, values, [0 if place in unsure else oid for place, oid in enumerate(types)]
         )
         if free is None:

@@ -37,12 +37,11 @@ COMMIT is small enough not to delay other commits.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from time import thread_time
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
@@ -68,12 +67,12 @@ from storage.encoding.rows import table_decoder
 from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key, jobs_from
 
 if TYPE_CHECKING:
-    from frontend.gateway.region import Region
+    from frontend.gateway.backend import Backend
+    from frontend.gateway.committer import Committer
     from frontend.gateway.region_locks import RegionLocks
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.transaction.locks import LockTable
     from storage.catalog.catalog import Catalog
-    from storage.view import StorageView
 
 ROWS_MAX = 1024
 """Maximum rows per batch. Adjudicating and applying a batch delays other commits by one or two milliseconds."""
@@ -114,23 +113,6 @@ Entries = Callable[[list[Any], bytes], list[tuple[bytes, bytes, bool]]]
 """A function from (row, row key) to the row's index entries, each as (key, value, must be unique)."""
 
 logger = logging.getLogger(__name__)
-
-
-class Node(Protocol):
-    """The part of the gateway that index builds use."""
-
-    view: StorageView
-    region: Region
-    region_locks: RegionLocks
-    identifiers: IdentifierAllocator
-    node_id: int
-    usage: Usage
-    next_transaction_id: Callable[[], int]
-
-    def propose(
-        self, transaction: Transaction, provenance: Provenance, metadata: bytes, callback: Callable[[Verdict], None]
-    ) -> None:
-        """Submit the transaction to the journal and pass the verdict to `callback`."""
 
 
 class _Environment(NamedTuple):
@@ -204,28 +186,21 @@ class IndexBuilds:
     node that wrote the last one. Any node takes over a job that has not advanced for `GONE_SECONDS`
     (`PENDING_SECONDS_MAX` if it is pending, unless the submitter is a lost gateway of the node's region). The leader
     also deletes the rows of finished jobs after `KEPT_US`.
-
-    Args:
-        monotonic: A monotonic clock, in seconds.
-
-    Attributes:
-        leads: Returns whether this node runs the cluster-wide jobs, and so counts as the leader here.
-        run_in_background: Schedules one step of a build. While clients are using the event loop, each step is followed
-            by a pause of about its own length (`journal.pacing`), so that the build does not starve them.
-        later: Schedules a callback after a number of seconds.
     """
 
-    def __init__(self, node: Node, monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self, node: Backend, committer: Committer, locks: RegionLocks, identifiers: IdentifierAllocator, usage: Usage
+    ) -> None:
         self._node = node
-        self._monotonic = monotonic
+        self._committer = committer
+        self._locks = locks
+        self._identifiers = identifiers
+        self._usage = usage
         self._works: dict[int, _Work] = {}  # by index OID
         # by index OID: (commit timestamp of the job row, monotonic time when first seen)
         self._seen: dict[int, tuple[int, float]] = {}
         self._poll_from = b""
         self._is_stopped = False
-        self.leads: Callable[[], bool] = lambda: True
-        self.run_in_background: Callable[[Callable[[], None]], object] = _soon
-        self.later: Callable[[float, Callable[[], None]], object] = _later
 
     @property
     def oldest_snapshot(self) -> int | None:
@@ -262,7 +237,7 @@ class IndexBuilds:
             return
         seen = self._seen.get(job.index)
         if seen is None or seen[0] != commit_ts:
-            self._seen[job.index] = commit_ts, self._monotonic()
+            self._seen[job.index] = commit_ts, self._node.monotonic()
         if job.index not in self._works and len(self._works) < RUNNING_MAX and self._is_mine(job):
             self._begin(job.index)
 
@@ -301,11 +276,11 @@ class IndexBuilds:
 
     def _is_mine(self, job: Job) -> bool:
         if job.node == self._node.node_id or (
-            self.leads() and (not job.is_pending or has_left(self._node.view, job.node))
+            self._node.leads() and (not job.is_pending or has_left(self._node.view, job.node))
         ):
             return True
         seen = self._seen.get(job.index)
-        seconds = 0 if seen is None else self._monotonic() - seen[1]
+        seconds = 0 if seen is None else self._node.monotonic() - seen[1]
         if job.is_pending and seconds > GONE_SECONDS:
             # A node of the submitter's region waits for the same writers, so it need not wait for a dead one's lease.
             region = self._node.region
@@ -315,20 +290,20 @@ class IndexBuilds:
 
     def _forget(self, job: Job, commit_ts: int) -> None:
         view = self._node.view
-        if not self.leads() or view.snapshot - commit_ts < KEPT_US:
+        if not self._node.leads() or view.snapshot - commit_ts < KEPT_US:
             return
         transaction = self._transaction()
         transaction.takes_locks = False
         transaction.put(job.key, b"", DELETE)
         # a conflict means that there is a newer job
-        self._node.propose(transaction, self._provenance(job), b"", lambda _: None)
+        self._committer.propose(transaction, self._provenance(job), b"", lambda _: None)
 
     # ── scheduling ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _begin(self, index: int) -> _Work:
         work = self._works[index] = _Work(index)
         work.steps = self._build(work)
-        self.run_in_background(partial(self._step, work))
+        self._node.in_background(partial(self._step, work))
         return work
 
     def _step(self, work: _Work) -> None:
@@ -344,7 +319,7 @@ class IndexBuilds:
         if error is not None:
             del self._works[work.index]
             self._release_transaction(work)
-            self._node.usage.close(work.meter)
+            self._usage.close(work.meter)
             if isinstance(error, NodeFatal) or not isinstance(error, Exception):
                 raise error
             if not isinstance(error, StopIteration):
@@ -352,14 +327,14 @@ class IndexBuilds:
         elif seconds is None:
             work.is_parked = True
         elif seconds:
-            self.later(seconds, partial(self._step, work))
+            self._node.later(seconds, partial(self._step, work))
         else:
-            self.run_in_background(partial(self._step, work))
+            self._node.in_background(partial(self._step, work))
 
     def _wake(self, work: _Work) -> None:
         if work.is_parked:
             work.is_parked = False
-            self.run_in_background(partial(self._step, work))
+            self._node.in_background(partial(self._step, work))
 
     # ── building ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -374,7 +349,7 @@ class IndexBuilds:
             if work.transaction is None:
                 work.transaction = self._transaction()
                 work.transaction.meter = work.meter
-                self._node.usage.open(work.meter, self._account(job))
+                self._usage.open(work.meter, self._account(job))
             else:
                 work.transaction.restart(self._node.view.snapshot)
             transaction = work.transaction
@@ -423,7 +398,7 @@ class IndexBuilds:
 
     def _transaction(self) -> Transaction:
         node = self._node
-        view, row_locks = node.view, node.region_locks.table_for(Requester())
+        view, row_locks = node.view, self._locks.table_for(Requester())
         return Transaction(
             view.store, view.snapshot, node.next_transaction_id, is_read_committed=True, lock_manager=row_locks
         )
@@ -474,7 +449,7 @@ class IndexBuilds:
                 _locks_of(transaction).release(transaction)
             self._wake(work)
 
-        self._node.propose(transaction, self._provenance(job), b"", done)
+        self._committer.propose(transaction, self._provenance(job), b"", done)
         while not decided:
             yield None
         return decided[0]
@@ -507,7 +482,7 @@ class IndexBuilds:
             return msgspec.structs.replace(job, status="completed", rows_done=job.rows_total)
         table = catalog.table(index.table)
         transaction.depend(((table.oid, table.version), (index.oid, index.version)))
-        draft = CatalogDraft(catalog, transaction, node.identifiers)
+        draft = CatalogDraft(catalog, transaction, self._identifiers)
         if work.is_cancelled:
             return _abandon_index(draft, index, msgspec.structs.replace(job, status="cancelled"))
         if job.is_over:
@@ -587,18 +562,18 @@ class IndexBuilds:
         if work.validation is None or work.validation.versions != versions:
             reader = Transaction(node.view.store, transaction.snapshot, node.next_transaction_id, meter=work.meter)
             environment = _Environment(
-                reader, CatalogDraft(catalog, reader, node.identifiers), plain_context(catalog, table.owner)
+                reader, CatalogDraft(catalog, reader, self._identifiers), plain_context(catalog, table.owner)
             )
             chunks = table_rewrite.validate_constraint(cast("DdlEnvironment", environment), table, constraint)
             work.validation = _Validation(versions, reader, enumerate(chunks, 1))
-        deadline = self._monotonic() + PROGRESS_SECONDS
+        deadline = self._node.monotonic() + PROGRESS_SECONDS
         for count, _ in work.validation.chunks:
-            if self._monotonic() > deadline:
+            if self._node.monotonic() > deadline:
                 rows_done = min(count * table_rewrite.CHUNK_ROWS, job.rows_total)
                 return msgspec.structs.replace(job, status="processing", rows_done=rows_done, node=node.node_id)
             yield 0
         transaction.depend(versions)
-        draft = CatalogDraft(catalog, transaction, node.identifiers)
+        draft = CatalogDraft(catalog, transaction, self._identifiers)
         draft.put(constraints.with_validated(table, constraint))
         draft.rely_on(tables[-1].oid)
         # Plans for the table stay correct, so its open writers need not fail. Other DDL conflicts on its record.
@@ -640,14 +615,6 @@ def _entries_of(environment: DdlEnvironment, table: Table, index: Index, work: _
         work.entries = table_rewrite.writes_maker(environment, table, index)
         work.made_for = table, index
     return work.entries
-
-
-def _soon(step: Callable[[], None]) -> None:
-    asyncio.get_running_loop().call_soon(step)
-
-
-def _later(seconds: float, step: Callable[[], None]) -> None:
-    asyncio.get_running_loop().call_later(seconds, step)
 
 
 def _locks_of(transaction: Transaction) -> LockTable:

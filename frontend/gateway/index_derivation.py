@@ -61,7 +61,7 @@ def derive_index(
     if buffer is None or buffer or any(key >= FIRST_TABLE for key in transaction.writes):
         return False
     range_map = RangeMap.read(view.store, transaction.snapshot)
-    if range_map.nodes or range_map.ranges or view.row_count(storage).rows < ROWS_MIN:
+    if range_map.nodes or range_map.ranges or view.sizes.row_count(storage).rows < ROWS_MIN:
         return False
     # An ordinary statement must not be what makes a downgrade impossible.
     if not any(uses_format(each, 2) for each in view.catalogs.by_database.values()):

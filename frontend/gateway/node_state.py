@@ -1,300 +1,59 @@
-"""The state that the sessions of one node share: storage view, journal access, plan caches and id allocators.
+"""The state that the sessions of one node share.
 
-Gateway ── view ─────── reads at a snapshot
-        ── propose ──▶  journal replica ──verdict──▶ session
-        ── plans, parsed: caches keyed by text, role and name resolution
-        ── identifiers: transaction ids, row ids, OIDs, sequence blocks
+Gateway ── backend ──── the storage view, the journal and the region's other nodes
+        ── planner ──── SQL text ──▶ cached plans
+        ── committer ─▶ journal ──verdict──▶ session
+        ── sessions, locks, id allocators, jobs and usage
 """
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
-import re
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
-from itertools import count
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
-from frontend.access.privileges import Principal
-from frontend.builtin.effects import first_with_effects
-from frontend.builtin.lookup import searched_schemas
-from frontend.columnar.execution import ColumnarPlan, may_use_columns
 from frontend.columnar.store import ColumnStore
-from frontend.errors import SqlError, unsupported
-from frontend.evaluation.context import Context
-from frontend.evaluation.safepoints import PLANNING, STATEMENT_PLANNERS
-from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.gateway.advisory_locks import AdvisoryLocks
+from frontend.gateway.backend import Backend
 from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
-from frontend.gateway.connection_limits import ConnectionLimits
+from frontend.gateway.committer import Committer
 from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
-from frontend.gateway.index_derivation import BeginLarge
-from frontend.gateway.node_leases import gateway_formats, has_left
 from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import (
-    NO_ARGUMENTS,
     PLAN_BYTES_MAX,
-    PLANNABLE,
-    PLANS_MAX,
-    Arguments,
-    BoundedCache,
-    LiftedPlan,
-    PlannedStatement,
-    PreparedLists,
-    plan_bytes,
-    text_bytes,
 )
-from frontend.gateway.plan_variants import plan_statement
-from frontend.gateway.region import Region
+from frontend.gateway.plan_service import PlanService
 from frontend.gateway.region_locks import RegionLocks
+from frontend.gateway.session_registry import SessionRegistry
 from frontend.gateway.statement_statistics import StatementStatistics
 from frontend.gateway.usage import Usage
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
-from frontend.settings import read_only
 from frontend.settings.profiles import PROFILES, Profile
-from frontend.settings.settings import READ_ONLY_SESSION, STATEMENT_AUTHOR
-from frontend.sql import functions
-from frontend.sql.binder import bind
-from frontend.sql.binder.statement import Variables
-from frontend.sql.binder.types import Types
-from frontend.sql.compiler.plan import refuse
 from frontend.sql.ddl.draft import IdentifierAllocator
 from frontend.sql.ddl.sequence_allocator import SequenceAllocator
-from frontend.sql.dsql.checks import check_syntax
-from frontend.sql.parser import ast
-from frontend.sql.parser.bulk_values import LongValues, parse_template
-from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, without_comments
-from frontend.sql.parser.parameter_lists import ParameterLists, parse_lists
-from frontend.sql.parser.statements import Parsed, parse
-from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
-from frontend.sql.plan.required_privileges import check_author, denial_message
-from frontend.sql.plan.snapshot_privileges import Snapshot, history_denial
-from frontend.sql.plan.walk import walk
-from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
-from frontend.sql.system_catalog import registry as system_registry
+from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import Slots
-from frontend.stream.tail import JournalTailer
-from frontend.transaction.commit_errors import NO_ROOM_FOR_RANGE
-from frontend.transaction.conflict_log import ConflictLog
 from frontend.transaction.locks import LockTable
-from frontend.transaction.proposals import build_chunks, build_header, build_proposal
-from frontend.transaction.proposer import Proposer
-from frontend.transaction.transaction import Transaction
-from frontend.types import oids
-from frontend.types.registry import is_known_type, type_by_oid
 from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
-from journal.event import FIRST_TABLE, Outcome, Proposal, Provenance, Verdict
-from journal.histogram import Histogram
-from journal.log.timelines import Timelines
-from journal.proposals.large_transaction import Chunk, LargeTransaction
-from storage.catalog.dependencies import RecordingCatalog
-from storage.catalog.objects import MaterializedView
 from storage.local.temporary_tables import TemporaryStore
 from storage.local.write_spill import Overflow
-from storage.optimizations import ENABLED
-from storage.ranges.range_map import RangeMap
-from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from frontend.access.memberships import LoggedIn
-    from frontend.evaluation.system_information import SenderRow
-    from frontend.stream.retention import SlotRetention
-    from frontend.wire.session_contract import TransactionStatus
-    from storage.catalog.catalog import Catalog
-    from storage.catalog.objects import Relation
-    from storage.view import StorageView
-
-PARSED_TEXT_MAX = 2000
-"""Maximum length, in characters, of a SQL text in the parse cache."""
-
-LARGE_TRANSACTION_BYTES = 512 << 10
-"""Size above which a transaction is submitted in fragments."""
-
-LARGE_TRANSACTION_WRITES = 10_000
-"""Number of writes above which a transaction is submitted in fragments, even if each write is small.
-
-This spreads the adjudication and application of a large DELETE, for example, over several steps.
-"""
-
-OLD_US = 20_000_000
-"""Snapshot age, relative to the newest snapshot, from which a transaction is submitted in fragments.
-
-That commit path rechecks for conflicts before the transaction is ordered, so no snapshot is too old for it.
-"""
-
-FRAGMENT_BYTES = 512 << 10
-
-_starts_query = re.compile(r"[\s(]*(?:select|insert|update|delete|with|values)\b", re.IGNORECASE).match
+    from frontend.columnar.files import ColumnFiles
 
 
-Foresee = Callable[
-    [
-        int,
-        int,
-        Mapping[bytes, tuple[bytes, int]],
-        Mapping[bytes, int],
-        Sequence[tuple[bytes, bytes]],
-        Mapping[int, int],
-    ],
-    Verdict | None,
-]
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GatewayOptions:
+    """What the node's settings determine.
 
-
-class Journal(Proposer, Protocol):
-    """The part of `journal.runtime.replica.Replica` that the gateway uses."""
-
-    def propose_large(
-        self,
-        proposal: Proposal,
-        chunks: Iterator[Chunk],
-        callback: Callable[[Verdict], None],
-        begun: LargeTransaction | None,
-    ) -> None:
-        """Submit a transaction that is too large for one journal batch, and pass the verdict to `callback`.
-
-        Its writes are supplied separately, as `chunks`, and follow any that `begun` has sent. If it commits, the
-        callback runs after this node's storage view has applied it.
-        """
-
-    @property
-    def predict_conflict(self) -> Foresee:
-        """Return a function that predicts, from this node's adjudicator state, whether a transaction would conflict.
-
-        The function returns the rejecting verdict, or None if no conflict is known. Do not cache it: catching up
-        replaces the adjudicator.
-        """
-
-    def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
-        """Pass the status of a transaction to `callback`: committed, aborted, in progress or unknown.
-
-        Asking has a side effect: if the transaction is not in the journal, the request races with it to decide the
-        outcome, and a transaction that loses can never commit.
-        """
-
-
-class History(Protocol):
-    """The journal information that AS OF reads need."""
-
-    def commit_ts(self, position: int) -> int | None:
-        """Return the commit timestamp of the event at `position`, or None if it is no longer retained.
-
-        The timestamp is in microseconds since the Unix epoch.
-
-        Args:
-            position: Between 1 and the storage view's frontier.
-        """
-
-    def closed_us(self) -> int | None:
-        """Return the timestamp at or before which all commits are in the storage view, or None if the node has stopped.
-
-        No later commit will get such a timestamp. The unit is microseconds since the Unix epoch.
-        """
-
-
-class PlanningContext(Context, Protocol):
-    """The session state that planning depends on."""
-
-    def scope(self) -> int:
-        """Return a number that is equal exactly for sessions with the same name resolution and privileges."""
-
-    @property
-    def plan_scope(self) -> int:
-        """Return the part of the last `scope` that is in the plan cache's keys (see `Gateway.scopes`)."""
-
-    @property
-    def has_snapshot(self) -> bool:
-        """Check whether the snapshot, and thus the schema, is fixed, so that planning can be preempted."""
-
-    def refuse_snapshot(self, detail: str) -> NoReturn:
-        """Make the running statement start again under READ COMMITTED, and otherwise fail."""
-
-
-class OpenBlock(Protocol):
-    """The transaction state of a session, as the gateway sees it."""
-
-    @property
-    def transaction(self) -> Transaction | None:
-        """Return the current transaction, or None until its snapshot is fixed."""
-
-    @property
-    def oldest_snapshot(self) -> int:
-        """Return the oldest snapshot that the transaction or one of its cursors still reads."""
-
-    @property
-    def exported(self) -> tuple[tuple[int, int], ...]:
-        """Return (database OID, journal position) for each snapshot that the transaction has exported."""
-
-
-class OpenSession(Protocol):
-    """A session, as the gateway sees it."""
-
-    @property
-    def block(self) -> OpenBlock: ...
-
-    @property
-    def transaction_status(self) -> TransactionStatus: ...
-
-    @property
-    def login(self) -> LoggedIn: ...
-
-
-class HttpStream(Protocol):
-    """An open `/v1/stream` request, as sessions see it."""
-
-    reader: LoggedIn
-
-    def row(self) -> SenderRow:
-        """Return the stream's row for the statistics views."""
-
-    def cancel(self) -> None:
-        """Cancel the stream with SQLSTATE 57014."""
-
-    def terminate(self, error: SqlError) -> None:
-        """End the stream with `error`."""
-
-
-class MemoryHolder(Protocol):
-    """An HTTP connection, as the memory guard sees it."""
-
-    @property
-    def held_bytes(self) -> int:
-        """Estimate the memory that closing the connection would free."""
-
-    def terminate(self, error: SqlError) -> None:
-        """Close the connection."""
-
-
-class DatabaseCounts:
-    """Activity counters of one database on this node.
-
-    Sessions increment them directly, with one addition per transaction or temporary file.
-    """
-
-    __slots__ = ("committed", "rolled_back", "sessions", "temporary_bytes", "temporary_files")
-
-    def __init__(self) -> None:
-        self.committed = self.rolled_back = self.sessions = self.temporary_bytes = self.temporary_files = 0
-
-
-class Gateway:
-    """The state shared by all sessions of a node.
-
-    Args:
-        view: The storage view that sessions read.
-        journal: Receives the proposals submitted at COMMIT.
-        history: Journal lookups for AS OF reads.
-        next_transaction_id: Returns a unique 63-bit id.
-        several_ids: Returns the requested number of ids in one call. None: call `next_transaction_id` repeatedly.
-        node_id: The id of this node, which is part of row ids.
+    Attributes:
         transaction_bytes_max: Limit on the post-images of one transaction (54000 if exceeded). With `overflow`, it
             limits only the part kept in memory.
         overflow: Spill storage for post-images beyond that limit.
@@ -302,512 +61,92 @@ class Gateway:
         temporary_directory: Directory for the spill files of statements. None: the system's default.
         usage_directory: Directory for the usage records. None: they are not saved.
         statistics_directory: The same for the results of automatic ANALYZE.
-        reads: The method by which strong reads ensure a recent snapshot.
-        monotonic: A monotonic clock, in seconds; virtual in simulations.
-        workers: The pool of forked workers for long or expensive statements. None: never offload.
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
-        stream: The journal tail that serves change streams. None: change streams are unavailable.
-        plan_bytes_max: Limit on the estimated memory of cached syntax trees and plans, and again of compiled routines.
         analytics_bytes_max: Memory limit of the process that keeps tables as columns.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
-        region: The other SQL nodes of this node's region. None: there are none.
+        access_rules, name_mappings: Return the current contents of pg_hba.conf and pg_ident.conf.
+    """
 
-    Attributes:
-        commits: Histogram of the time that sessions have waited for the journal at COMMIT.
-        counts: Activity counters by database OID; see `counts_of`.
+    transaction_bytes_max: int = 256 << 20
+    overflow: Overflow | None = None
+    temporary_bytes_max: int = 512 << 20
+    temporary_directory: Path | None = None
+    usage_directory: Path | None = None
+    statistics_directory: Path | None = None
+    facts: Mapping[str, str] = field(default_factory=dict)
+    plan_bytes_max: int = PLAN_BYTES_MAX
+    analytics_bytes_max: int = 0
+    column_files: ColumnFiles | None = None
+    slot_bytes_max: int = 0
+    retention_us: int = 0
+    cluster: str = ""
+    is_alone: bool = True
+    profile: Profile = PROFILES["postgres"]
+    access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
+    name_mappings: Callable[[], list[NameMapping | FaultyLine]] = list
+
+    @property
+    def system_identifier(self) -> int:
+        """Return the number by which PostgreSQL's replication clients recognize the cluster."""
+        return int.from_bytes(hashlib.sha256(self.cluster.encode()).digest()[:8], "big") >> 1
+
+
+class Gateway:
+    """The services shared by all sessions of a node.
+
+    Args:
+        workers, watchdog: Run long statements in forked workers, and detect them. There is no watchdog in simulations.
     """
 
     def __init__(
-        self,
-        view: StorageView,
-        journal: Journal,
-        history: History,
-        next_transaction_id: Callable[[], int],
-        *,
-        several_ids: Callable[[int], Iterable[int]] | None = None,
-        node_id: int = 1,
-        transaction_bytes_max: int = 256 << 20,
-        overflow: Overflow | None = None,
-        temporary_bytes_max: int = 512 << 20,
-        temporary_directory: Path | None = None,
-        usage_directory: Path | None = None,
-        statistics_directory: Path | None = None,
-        reads: StrongReads | None = None,
-        monotonic: Callable[[], float] = time.monotonic,
-        workers: WorkerPool | None = None,
-        facts: Mapping[str, str] = MappingProxyType({}),
-        stream: JournalTailer | None = None,
-        plan_bytes_max: int = PLAN_BYTES_MAX,
-        analytics_bytes_max: int = 0,
-        cluster: str = "",
-        is_alone: bool = True,
-        profile: Profile = PROFILES["postgres"],
-        region: Region | None = None,
+        self, backend: Backend, options: GatewayOptions, workers: WorkerPool, watchdog: Watchdog | None
     ) -> None:
-        functions.load()
-        self.profile = profile
-        self.reads: StrongReads = reads or LocalReads()
+        view, journal, monotonic, is_alone = backend.view, backend.journal, backend.monotonic, options.is_alone
+        node_id, next_id = backend.node_id, backend.next_transaction_id
+        self.backend = backend
+        self.options = options
         self.view = view
-        self.journal = journal
-        self.history = history
-        self.next_transaction_id = next_transaction_id
-        self.several_ids = several_ids or (lambda count: [next_transaction_id() for _ in range(count)])
-        self.node_id = node_id
-        self.transaction_bytes_max = transaction_bytes_max
-        self.overflow = overflow
-        self.temporary_directory = temporary_directory
-        self.temporary = TemporaryStore(view.store, temporary_bytes_max)
-        self.sessions: set[OpenSession] = set()
-        self.http_streams: dict[int, HttpStream] = {}  # by process id
-        self.http_connections: Callable[[], Sequence[MemoryHolder]] = list
-        self.region = region or Region()
+        self.region = backend.region
+        self.workers = workers
+        self.watchdog = watchdog
+        self.temporary = TemporaryStore(view.store, options.temporary_bytes_max)
         self.row_locks = LockTable()
-        self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic)
-        self.connection_limits = ConnectionLimits(self.region, self._logins)
-        self.conflicts = ConflictLog()
-        self.commits = Histogram()
-        self.counts: dict[int, DatabaseCounts] = {}
-        self.workers = workers or WorkerPool()
-        self.watchdog: Watchdog | None = None
-        self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
-        self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
-        self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX, plan_bytes_max // 5)
-        self.prepared_lists: BoundedCache[Any, PreparedLists] = BoundedCache(PLANS_MAX, plan_bytes_max // 10)
-        # Compiled routines, and their call sites
-        self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX, plan_bytes_max)
+        self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic, backend.hurry)
+        self.sessions = SessionRegistry(self.region)
+        self.committer = Committer(backend)
         self.identifiers = IdentifierAllocator(node_id)
-        self.statistics = Statistics(view, self.temporary, statistics_directory)
-        self.columns = ColumnStore(view, analytics_bytes_max, self.oldest_snapshot)
-        self.sequences = SequenceAllocator(self, monotonic)
-        self._scopes: BoundedCache[Any, int] = BoundedCache(10_000)
-        self._scope_numbers = count(1)
-        self.draining = False
-        self.stream = stream
-        self.slots = Slots(self)
+        self.statistics = Statistics(view, self.temporary, options.statistics_directory)
+        self.columns = ColumnStore(view, options.analytics_bytes_max, self.oldest_snapshot, options.column_files)
+        self.planner = PlanService(view, self.statistics, self.columns, options.profile, options.plan_bytes_max)
+        self.sequences = SequenceAllocator(backend, monotonic)
+        self.slots = Slots(backend)
+        self.slot_retention: SlotRetention | None = None
+        if backend.stream is not None:
+            self.slot_retention = SlotRetention(
+                self.slots, backend.stream.log, bytes_max=options.slot_bytes_max, retention_us=options.retention_us
+            )
         self.notifications = Notifications(view)
         self.statement_statistics = StatementStatistics()
-        self.usage = Usage(node_id, next_transaction_id, view, journal, usage_directory, monotonic, is_alone=is_alone)
+        self.usage = Usage(
+            node_id,
+            next_id,
+            view,
+            journal,
+            options.usage_directory,
+            monotonic,
+            backend.is_multi_region,
+            is_alone=is_alone,
+        )
         self.locks = (
-            AdvisoryLocks(node_id, next_transaction_id)
+            AdvisoryLocks(node_id, next_id)
             if is_alone
-            else ClusterAdvisoryLocks(node_id, next_transaction_id, view, journal, monotonic)
+            else ClusterAdvisoryLocks(node_id, next_id, view, journal, monotonic)
         )
-        self.index_builds = IndexBuilds(self, monotonic)
-        self.presence = DatabaseUsage(node_id, next_transaction_id, view, journal, is_alone=is_alone)
-        self.slot_retention: SlotRetention | None = None
-        self.fetch_ranges: Callable[[], Coroutine[Any, Any, Overview | None]] = _no_ranges
-        self.member_formats: Callable[[], Mapping[str, int]] = dict  # see `node_formats`
-        self.begin_derivation: BeginLarge = lambda txid, snapshot: None  # only a member has the rows
-        self.member_room_bytes: Callable[[], int] = int  # see `frontend.gateway.index_derivation`
+        self.index_builds = IndexBuilds(backend, self.committer, self.region_locks, self.identifiers, self.usage)
+        self.presence = DatabaseUsage(node_id, next_id, view, journal, is_alone=is_alone)
         self.started_us = time.time_ns() // 1000
-        # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
-        self.access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
-        self.name_mappings: Callable[[], list[NameMapping | FaultyLine]] = list
-        self.system_identifier = int.from_bytes(hashlib.sha256(cluster.encode()).digest()[:8], "big") >> 1
-        self.facts: dict[str, Callable[[], str]] = {name: partial(str, value) for name, value in facts.items()}
-
-    @property
-    def timelines(self) -> Timelines:
-        """Return the timeline history: the restores from which this database descends."""
-        return self.stream.log.timelines if self.stream is not None else Timelines()
-
-    def has_left(self, node_id: int) -> bool:
-        """Check whether a node number belonged to a stateless gateway that has ended."""
-        return has_left(self.view, node_id)
-
-    def node_formats(self) -> dict[str, int]:
-        """Return the record format that each node reads, by name (`frontend.sql.ddl.format_gate`)."""
-        view = self.view
-        storage = {name: each.record_format for name, each in RangeMap.read(view.store, view.snapshot).nodes.items()}
-        return {**gateway_formats(view), **storage, **self.member_formats()}
-
-    def counts_of(self, database: int) -> DatabaseCounts:
-        """Return the activity counters of the database with this OID, creating them if necessary."""
-        return self.counts.setdefault(database, DatabaseCounts())
-
-    # ── parsing and planning ───────────────────────────────────────────────────────────────────────────────────────
-
-    def parse(self, sql: str) -> list[Parsed]:
-        """Parse all statements in `sql`. Results for short texts are cached."""
-        found = self.parsed.get(sql)
-        return self._kept(sql, parse(sql)) if found is None else found
-
-    def parse_query(self, sql: str) -> list[Parsed]:
-        """Parse the text of a Query message. A single query or DML statement gets parameters for `plan_text`."""
-        if ENABLED.literal_lifting and _starts_query(sql) and self.parsed.get(sql) is None:
-            with suppress(SqlError):  # The error is reported for the text as it was written.
-                found = parse(sql, lift=True)
-                if len(found) != 1 or found[0].lifted is None:
-                    return self._kept(sql, found)
-                if isinstance(found[0].statement, PLANNABLE):
-                    return found
-        return self.parse(sql)
-
-    def parse_lists(self, found: ParameterLists) -> ast.Statement | None:
-        """Return the syntax tree of a template with IN lists, or None unless it is one valid query or DML statement."""
-        key = found.key
-        try:
-            parsed = self.parsed.get(key) or self._kept(key, parse_lists(found))
-        except SqlError:
-            return None
-        return parsed[0].statement if len(parsed) == 1 and isinstance(parsed[0].statement, PLANNABLE) else None
-
-    def _kept(self, sql: str, parsed: list[Parsed]) -> list[Parsed]:
-        if len(sql) <= PARSED_TEXT_MAX:
-            self.parsed.put(sql, parsed, text_bytes(sql))
-        return parsed
-
-    def cached_control(self, sql: str) -> ast.Transaction | None:
-        """Return the syntax tree of a text that `parse` has cached, if it is one transaction control statement."""
-        found = self.parsed.get(sql)
-        node = found[0].statement if found is not None and len(found) == 1 else None
-        return node if isinstance(node, ast.Transaction) else None
-
-    def scopes(
-        self,
-        catalog: Catalog,
-        authority_version: int,
-        role: int,
-        session_role: int,
-        search_path: tuple[str, ...],
-        settings: Any,
-        is_historical: bool,
-    ) -> tuple[int, int]:
-        """Return two numbers that identify the inputs of a plan other than the SQL text, for use in cache keys.
-
-        The first identifies all inputs. The second omits the catalog's version if the same catalog determines both
-        names and privileges, and so outlasts DDL. A plan that is found by it must pass `PlannedStatement.is_valid`.
-
-        Args:
-            authority_version: Version of the catalog that determines the role's privileges.
-            role, session_role: OIDs of the current role and of the session's. The latter matters only for the past.
-            is_historical: Whether the transaction reads at a client-chosen timestamp, which needs extra privileges.
-        """
-        key = (
-            self.statistics.version,
-            catalog.database_oid,
-            role,
-            is_historical,
-            (is_historical or catalog.version != authority_version) and session_role,
-            search_path,
-            catalog.version != authority_version and settings.get("search_path"),  # It may name a newer schema.
-            settings.get("timezone"),
-            settings.get("datestyle"),
-            settings.get("intervalstyle"),
-            settings.get("row_security"),
-            settings.get("session_replication_role"),
-            settings.get(READ_ONLY_SESSION),
-            settings.get(STATEMENT_AUTHOR),
-            settings.get("restrict_nonsystem_relation_kind"),
-            settings.get("plpgsql.variable_conflict"),
-        )
-        scope = self._scope_number((catalog.version, authority_version, key))
-        outlasts_ddl = catalog.version == authority_version and not is_historical and ENABLED.plan_dependencies
-        return scope, self._scope_number(key) if outlasts_ddl else scope
-
-    def _scope_number(self, key: object) -> int:
-        found = self._scopes.get(key)
-        if found is None:
-            found = next(self._scope_numbers)  # atomic, because planning can be preempted between any two steps
-            self._scopes.put(key, found)
-        return found
-
-    def is_planned(self, context: PlanningContext, sql: str, parameter_types: Sequence[int]) -> bool:
-        """Check whether `plan` can serve a prepared statement from the cache, and its text is quickly parsed."""
-        if len(sql) > PARSED_TEXT_MAX:
-            return False
-        return self._cached(context, (without_comments(sql), tuple(parameter_types))) is not None
-
-    def cached_lists(
-        self, context: PlanningContext, sql: str, parameter_types: Sequence[int]
-    ) -> tuple[PlannedStatement, PreparedLists] | None:
-        """Return the earlier result of `plan_lists` for a short text, or None. Many drivers send Parse each time."""
-        if len(sql) > PARSED_TEXT_MAX or not self.prepared_lists.entries:
-            return None
-        found = self.prepared_lists.get((sql, tuple(parameter_types), context.scope()))
-        planned = found and self._cached(context, found.plan_key)
-        return (planned, found) if planned and found else None
-
-    def _cached(self, context: PlanningContext, key: object) -> PlannedStatement | None:
-        scope = context.scope()
-        found = self.prepared_plans.get((key, context.plan_scope))
-        return found if found is not None and found.is_valid(context, scope) else None
-
-    def cached_lifted(self, context: PlanningContext, key: str, literals: Sequence[Any]) -> LiftedPlan | None:
-        """Return the cached plan for the result of `fingerprint`, or None. Hot path of unprepared statements."""
-        scope = context.scope()
-        found = self.plans.get((key, context.plan_scope))
-        if found is not None and found.fixed:
-            found = self.plans.get((key, context.plan_scope, found.fixed_values(literals)))
-        if found is not None and (found.planned.scope == scope or found.planned.is_valid(context, scope)):
-            return found
-        return None
-
-    def plan(
-        self, context: PlanningContext, node: ast.Statement, sql: str, parameter_types: Sequence[int]
-    ) -> PlannedStatement:
-        """Return the plan of a prepared statement from the node's plan cache, planning it if necessary.
-
-        Sessions share the plan if they resolve names identically and have the same privileges.
-        """
-        key = without_comments(sql), tuple(parameter_types)
-        found = self._cached(context, key)
-        if found is None:
-            scope = context.plan_scope
-            found = self._plan(context, node, parameter_types, lifted=False)
-            if not found.bound.depends_on_bind_time and ENABLED.plan_cache:
-                self.prepared_plans.put((key, scope), found, plan_bytes(found, sql))
-        return found
-
-    def plan_text(
-        self, context: PlanningContext, parsed: Parsed, whole: str | None
-    ) -> tuple[PlannedStatement, Sequence[Any]]:
-        """Return the plan of an unprepared statement, and its literals converted to parameter values.
-
-        Args:
-            whole: The complete query text if it contains only this statement, otherwise None.
-        """
-        text = parsed.source if whole is None else whole
-        if whole is not None and len(whole) > LIFTED_CHARACTERS_MAX:  # parse once, keep the literals, do not cache
-            return self._plan_literally(context, parsed.statement), ()
-        if not ENABLED.literal_lifting:
-            return self._plan_literally(context, parsed.statement), ()
-        key, values = fingerprint(text)
-        if values is None and whole is not None:
-            return self._plan_literally(context, parsed.statement), ()
-        literals: Sequence[Any] = values or ()
-        found = self.cached_lifted(context, key, literals)
-        try:
-            if found is None:
-                again = parse(text, lift=True)[0] if parsed.lifted is None else parsed
-                found = self._plan_lifted(context, again, text, key, context.plan_scope, literals)
-            return found.planned, self.literal_values(context, found, text, literals)
-        except SqlError as error:
-            if error.position and whole is None:
-                error.position += parsed.position - 1
-            raise
-
-    def literal_values(
-        self, context: PlanningContext, lifted: LiftedPlan, text: str, literals: Sequence[Any]
-    ) -> Sequence[Any]:
-        """Convert the literals of `text` to the plan's parameter types.
-
-        An input error is reported with the position of its literal.
-        """
-        try:
-            return lifted.parameters(literals, context)
-        except SqlError:
-            self._plan_as_written(context, text)  # raises the same error, with a position
-            raise
-
-    def _plan_as_written(self, context: PlanningContext, text: str) -> PlannedStatement:
-        """Plan an unprepared statement with its literals in place; raise 42P02 if it has parameters."""
-        return self._plan_literally(context, parse(text)[0].statement)
-
-    def _plan_literally(self, context: PlanningContext, statement: ast.Statement) -> PlannedStatement:
-        planned = self._plan(context, statement, (), lifted=False)
-        _check_given(planned, statement, 0)
-        return planned
-
-    def _plan_lifted(
-        self, context: PlanningContext, parsed: Parsed, text: str, key: str, scope: int, literals: Sequence[Any]
-    ) -> LiftedPlan:
-        fixed = parsed.fixed
-        if parsed.lifted is None:
-            return LiftedPlan(self._plan_as_written(context, text), (), ())
-        try:
-            planned = self._plan(context, parsed.statement, (), lifted=True)
-        except SqlError:
-            # Plan the original text: either binding needs a literal's value, or the error needs its position.
-            planned = self._plan_as_written(context, text)
-            fixed = list(range(len(literals)))
-        lifted = LiftedPlan(planned, parsed.lifted, fixed)
-        if planned.bound.depends_on_bind_time or not ENABLED.plan_cache:
-            return lifted
-        if lifted.fixed:
-            self.plans.put((key, scope, lifted.fixed_values(literals)), lifted, plan_bytes(planned, text))
-        self.plans.put((key, scope), lifted, plan_bytes(planned, text))
-        return lifted
-
-    def _plan(
-        self,
-        context: PlanningContext,
-        node: ast.Statement,
-        parameter_types: Sequence[int],
-        *,
-        lifted: bool,
-        stored: bool = False,
-        runs: bool = True,
-        variables: Variables | None = None,
-    ) -> PlannedStatement:
-        if self.profile.is_strict:
-            check_syntax(node)
-        catalog, principal, reads_history = context.definitions, context.principal, context.reads_history
-        with RecordingCatalog(catalog) as recording:
-            bound = bind(
-                node,
-                recording,
-                context.search_path,
-                parameter_types,
-                system_registry,
-                context,
-                lifted=lifted,
-                stored=stored,
-                variables=variables,
-                principal=principal,
-            )
-            snapshot = None
-            if reads_history or catalog.version != principal.catalog.version:
-                used = [*recording.dependencies.by_oid, *recording.dependencies.by_type]
-                is_in_routine = variables is not None
-                snapshot = Snapshot(catalog, context.catalog, reads_history, self.view.last_known, used, is_in_routine)
-            planned = self._plan_bound(context, principal, bound, snapshot, recording, runs=runs)
-        planned.dependencies = recording.dependencies
-        return planned
-
-    def _plan_bound(
-        self,
-        context: PlanningContext,
-        principal: Principal,
-        bound: BoundStatement,
-        snapshot: Snapshot | None,
-        catalog: RecordingCatalog,
-        *,
-        runs: bool,
-    ) -> PlannedStatement:
-        """Plan a statement, or its refusal. `snapshot` is None if the statement has the current catalog."""
-        if context.is_read_only_session:
-            check_author(context, bound.required_privileges, bound.functions)
-            if runs:
-                _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
-        for notice in bound.notices:
-            context.notice("00000", notice)
-        refused = denial_message(principal, bound.required_privileges, bound.functions)
-        if refused is not None:
-            return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
-        if snapshot and (error := history_denial(principal, bound.required_privileges, bound.functions, snapshot)):
-            if error.sqlstate == "40001":
-                if snapshot.is_in_routine:
-                    context.refuse_snapshot("A function uses a table that DDL has changed since the snapshot.")
-                raise error
-            refusing = refuse(plan(bound, catalog, self.statistics), error.message, error.sqlstate, error.hint)
-            return PlannedStatement(bound, refusing, error.message)
-        empty = next((one.relation.name for one in bound.required_privileges if _is_unpopulated(one.relation)), None)
-        if empty is not None:
-            reason = f'materialized view "{empty}" has not been populated'
-            hint = "Use the REFRESH MATERIALIZED VIEW command."
-            return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
-        planned = plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
-        if self.columns.files is not None and not planned.compiled.inline and may_use_columns(bound):
-            planned.columnar = ColumnarPlan(bound, catalog.dependencies, self.columns, self.statistics)
-        return planned
-
-    def plan_node(
-        self,
-        context: PlanningContext,
-        node: ast.Statement,
-        parameter_types: Sequence[int] = (),
-        *,
-        runs: bool = True,
-        variables: Variables | None = None,
-    ) -> PlannedStatement:
-        """Plan a statement that is nested in another one, without caching the plan.
-
-        Args:
-            runs: False if the plan is only described. A read-only session may then plan a statement with effects.
-        """
-        return self._plan(context, node, parameter_types, lifted=False, runs=runs, variables=variables)
-
-    def plan_inner(
-        self, context: PlanningContext, node: ast.Statement, arguments: Arguments, *, runs: bool = True
-    ) -> PlannedStatement:
-        """Plan a nested statement that runs immediately (DECLARE, EXPLAIN, CREATE TABLE AS, COPY).
-
-        Raises:
-            SqlError: 42P02 if the statement uses a parameter for which `arguments` has no value.
-        """
-        planned = self.plan_node(context, node, arguments.types, runs=runs, variables=arguments.variables)
-        _check_given(planned, node, len(arguments.values))
-        return planned
-
-    def plan_long_values(
-        self, context: PlanningContext, values: LongValues, types: Sequence[int]
-    ) -> PlannedStatement | None:
-        """Plan a statement with a long VALUES list so that it runs over rows of parameters.
-
-        Return None if the statement must be planned the regular way.
-
-        Args:
-            types: The type OID of each column of the list; 0 means unspecified.
-        """
-        key = values.template, values.values_at, tuple(types)
-        found = self._cached(context, key)
-        if found is None:
-            scope = context.plan_scope
-            try:
-                node = parse_template(values)
-                if node is None:
-                    return None
-                found = self._plan(context, node, types, lifted=False)
-            except SqlError:
-                return None  # regular planning reports the same error, with a position
-            if oids.INTERVAL in found.parameters and any(
-                isinstance(item, ApplyTypmod) and item.type == oids.INTERVAL for item in walk(found.bound.plan)
-            ):
-                return None  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod
-            if not found.bound.depends_on_bind_time:
-                self.prepared_plans.put((key, scope), found, plan_bytes(found, values.template))
-        return found
-
-    def plan_stored(self, context: PlanningContext, node: ast.Statement) -> PlannedStatement:
-        """Plan a query stored in the catalog, whose names are schema-qualified."""
-        return self._plan(context, node, (), lifted=False, stored=True)
-
-    def resolve_relation(self, context: PlanningContext, name: ast.RelationName) -> Relation:
-        """Resolve the relation name in a utility command to a user relation, using the search path.
-
-        Raises:
-            SqlError: 42P01 if there is none, without a position, as in PostgreSQL's utility commands; 0A000 for a
-                system catalog; 42501 without USAGE on the schema.
-        """
-        catalog = context.catalog
-        names = (name.name,) if name.schema is None else (name.schema, name.name)
-        for schema, record in searched_schemas(catalog, context.search_path, names):
-            if system_registry.find(schema, name.name) is not None:
-                raise unsupported(f'this command on the system catalog "{name.name}"')
-            relation = catalog.relation(record.oid, name.name) if record is not None else None
-            if relation is not None:
-                return relation
-        shown = f"{name.schema}.{name.name}" if name.schema else name.name
-        raise SqlError("42P01", f'relation "{shown}" does not exist')
-
-    def resolve_type(self, context: PlanningContext, name: ast.TypeName) -> tuple[int, int]:
-        """Return (OID, typmod) for a type name; raise 42704 if the type does not exist."""
-        return Types(context.catalog).resolve(name, context.search_path)
-
-    def is_type(self, context: PlanningContext, oid: int) -> bool:
-        """Check whether `oid` is a built-in type, a user-defined type, or the row type of a relation."""
-        if is_known_type(oid) or context.catalog.user_type(oid) is not None:
-            return True
-        return Types(context.catalog).row_relation(oid) is not None
-
-    def plan_cast(self, context: PlanningContext, expression: ast.Expression, type_oid: int) -> PlannedStatement:
-        """Plan a column-free expression that is cast to a type, as needed for an argument of EXECUTE."""
-        is_builtin = is_known_type(type_oid)
-        names = (
-            ["pg_catalog", type_by_oid(type_oid).name]
-            if is_builtin
-            else Types(context.catalog).qualified_name(type_oid)
-        )
-        cast = ast.Cast(operand=expression, type=ast.TypeName(names=names))
-        return self.plan_inner(context, ast.Select(targets=[ast.Target(expression=cast)]), NO_ARGUMENTS)
-
-    def _logins(self, with_streams: bool) -> dict[object, LoggedIn]:
-        found: dict[object, LoggedIn] = {session: session.login for session in self.sessions}
-        found.update((stream, stream.reader) for stream in self.http_streams.values() if with_streams)
-        return found
 
     def oldest_snapshot(self) -> int:
         """Return the oldest snapshot that is still being read; garbage collection must keep what it sees.
@@ -817,7 +156,7 @@ class Gateway:
         be called.
         """
         oldest = min(self.index_builds.oldest_snapshot or self.view.snapshot, self.columns.loading_snapshot)
-        for session in self.sessions:
+        for session in self.sessions.open:
             oldest = min(oldest, session.block.oldest_snapshot)
         return oldest
 
@@ -827,81 +166,8 @@ class Gateway:
         The COMMIT of that transaction needs to know about all changes made since.
         """
         oldest = self.view.snapshot
-        for session in self.sessions:
+        for session in self.sessions.open:
             transaction = session.block.transaction
             if transaction is not None and not transaction.read_only:
                 oldest = min(oldest, transaction.snapshot)
         return oldest
-
-    # ── committing ─────────────────────────────────────────────────────────────────────────────────────────────────
-
-    def propose(
-        self, transaction: Transaction, provenance: Provenance, metadata: bytes, callback: Callable[[Verdict], None]
-    ) -> None:
-        """Submit a transaction to the journal and pass the verdict to `callback`.
-
-        If the transaction commits, the callback runs after this node's storage view has applied the event.
-        """
-        transaction.proposed = True
-        buffer = transaction.buffer
-        if buffer.write_only is not None:
-            buffer.merge_if_small()
-        if (room := self.view.disk_room) is not None:
-            if buffer.bytes > room.transaction_bytes_max and _writes_tables(transaction):
-                _delayed(0, callback, Verdict(Outcome.DISK_FULL, reason=NO_ROOM_FOR_RANGE))
-                return
-            if seconds := max(self.view.write_delay_seconds, room.delay_seconds(buffer.bytes)):
-                callback = partial(_delayed, seconds, callback)
-        if (
-            buffer.write_only is None
-            and buffer.bytes <= LARGE_TRANSACTION_BYTES
-            and len(buffer.writes) <= LARGE_TRANSACTION_WRITES
-            and self.view.snapshot - transaction.snapshot < OLD_US
-        ):
-            self.journal.propose(build_proposal(transaction, provenance, metadata), callback)
-        else:
-            chunks = build_chunks(transaction, FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
-            begun = None
-            if buffer.write_only is not None:
-                begun, buffer.write_only.begun = buffer.write_only.begun, None
-            self.journal.propose_large(build_header(transaction, provenance), chunks, callback, begun)
-
-
-def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdict) -> None:
-    """Pass on a verdict later, so that its session writes less while the storage nodes lag or are nearly full."""
-    asyncio.get_running_loop().call_later(seconds, callback, verdict)
-
-
-def _writes_tables(transaction: Transaction) -> bool:
-    """Check whether a transaction writes any keys that the storage nodes have. DROP TABLE, for one, does not."""
-    return transaction.buffer.write_only is not None or any(key >= FIRST_TABLE for key in transaction.buffer.writes)
-
-
-def _require_no_effects(bound: BoundStatement, *, is_rollback_only: bool) -> None:
-    """Raise 25006 if the statement writes, locks rows or calls a function with effects."""
-    if bound.writes and not is_rollback_only:
-        what = "a SELECT that changes or locks rows" if bound.command == "SELECT" else bound.command
-        raise read_only.refused(f"execute {what}")
-    if (function := first_with_effects(bound.functions, is_rollback_only=is_rollback_only)) is not None:
-        raise read_only.refused(f"execute {function}")
-
-
-def _is_unpopulated(relation: object) -> bool:
-    return isinstance(relation, MaterializedView) and not relation.populated
-
-
-def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int) -> None:
-    """Raise 42P02 for the first parameter that has no value."""
-    if len(planned.parameters) > given:
-        parameters = (node for node in ast.nodes(statement) if isinstance(node, ast.Parameter))
-        first = next(node for node in parameters if node.number > given)
-        raise SqlError("42P02", f"there is no parameter ${first.number}", position=first.position or None)
-
-
-PLANNING.add(Gateway.parse, Gateway.parse_query, Gateway.parse_lists)
-PLANNING.add(Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
-STATEMENT_PLANNERS.add(Gateway._plan, bind)
-
-
-async def _no_ranges() -> Overview:
-    return Overview()

@@ -19,7 +19,7 @@ from frontend.sql.parser.statements import parse_type
 from frontend.types import oids
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway, PlanningContext
+    from frontend.gateway.plan_service import PlanningContext, PlanService
 
 _WIDER = {
     oids.INT2: {oids.INT4, oids.INT8},
@@ -35,7 +35,7 @@ _parse_type = lru_cache(100)(parse_type)
 
 
 def plan_lists(
-    gateway: Gateway, context: PlanningContext, found: ParameterLists, declared: Sequence[int]
+    planner: PlanService, context: PlanningContext, found: ParameterLists, declared: Sequence[int]
 ) -> tuple[PlannedStatement, PreparedLists] | None:
     """Plan the template of a statement. Return None to use the regular path.
 
@@ -43,7 +43,7 @@ def plan_lists(
         declared: The type OIDs that the client has declared, which must exist. 0 means unspecified, and the list may be
             shorter than the number of parameters.
     """
-    node = gateway.parse_lists(found)
+    node = planner.parse_lists(found)
     if node is None:
         return None
     types = Types(context.catalog)
@@ -56,7 +56,7 @@ def plan_lists(
             if element is None or typmod >= 0 or (element and (types.element(element) or not types.array(element))):
                 return None
             wanted[each.start : each.stop] = [element and types.array(element)]
-        planned = gateway.plan(context, node, found.key, wanted)
+        planned = planner.plan(context, node, found.key, wanted)
     except SqlError:
         return None
     parameters = [*planned.parameters]

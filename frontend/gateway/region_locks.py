@@ -68,8 +68,8 @@ class ViewFrontier:
         hurry: Makes this node receive and apply commits without delay for the next second. An idle follower does not.
     """
 
-    def __init__(self, view: StorageView, monotonic: Callable[[], float]) -> None:
-        self.hurry: Callable[[], None] = lambda: None
+    def __init__(self, view: StorageView, monotonic: Callable[[], float], hurry: Callable[[], None]) -> None:
+        self.hurry = hurry
         self._view = view
         self._monotonic = monotonic
         self._waiting: list[tuple[int, float, Callable[[], None]]] = []  # (snapshot, deadline, callback)
@@ -166,9 +166,16 @@ class RegionLocks:
         messages_count: How many messages this node has received as the lock manager.
     """
 
-    def __init__(self, region: Region, table: LockTable, view: StorageView, monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        region: Region,
+        table: LockTable,
+        view: StorageView,
+        monotonic: Callable[[], float],
+        hurry: Callable[[], None],
+    ) -> None:
         self.messages_count = 0
-        self.frontier = ViewFrontier(view, monotonic)
+        self.frontier = ViewFrontier(view, monotonic, hurry)
         self._region = region
         self._table = table
         self._monotonic = monotonic

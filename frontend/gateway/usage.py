@@ -183,6 +183,7 @@ class Usage:
         journal: Proposer,
         directory: Path | None,
         monotonic: Callable[[], float],
+        is_multi_region: Callable[[], bool],
         *,
         is_alone: bool,
     ) -> None:
@@ -194,7 +195,7 @@ class Usage:
         self._monotonic = monotonic
         self._is_alone = is_alone
         self.totals = Totals()
-        self.is_multi_region: Callable[[], bool] = lambda: False
+        self.is_multi_region = is_multi_region
         self.wall_seconds: Callable[[], float] = time.time
         self._sources: dict[Meter, _Source] = {}
         self._budgets_catalog: object = None  # the catalogs that `_budgets` agrees with
@@ -315,7 +316,7 @@ class Usage:
     def measure_stored(self) -> Generator[None, None, dict[str, int]]:
         """Return the logical size in bytes of each database, by name. Yields every few milliseconds."""
         names = {oid: catalog.database.name for oid, catalog in self._view.catalogs.by_database.items()}
-        sizes = yield from self._view.measure_databases()
+        sizes = yield from self._view.sizes.measure_databases(self._view.catalogs)
         return {names[oid]: size for oid, size in sizes.items()}
 
     def take_unsaved(self, stored: dict[str, int] | None) -> dict[int, bytes]:

@@ -112,20 +112,20 @@ class StreamEndpoint:
             return _unavailable(error).response()
         self._streams.add(stream)
         self._registry.register(process_id, secret, stream)
-        self.gateway.http_streams[process_id] = stream
+        self.gateway.sessions.http_streams[process_id] = stream
         try:
             return await stream.run(request)
         finally:
             self._streams.discard(stream)
             self._registry.release(process_id)
-            del self.gateway.http_streams[process_id]
+            del self.gateway.sessions.http_streams[process_id]
 
     async def _catch_up(self) -> bool:
         """Wait until this node has applied all committed transactions. Return False if that fails.
 
         Otherwise the node might not recognize a role or a cursor that came from another node.
         """
-        reads = self.gateway.reads
+        reads = self.gateway.backend.reads
         if not reads.waits:
             return True
         answered: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -166,13 +166,13 @@ class Stream:
         self._checked_catalogs: object = None
         self._error: SqlError | None = None  # set by `terminate`
         self._gateway = endpoint.gateway
-        self._history = endpoint.gateway.history
+        self._history = endpoint.gateway.backend.history
         self._tail = tail = endpoint.tail
         self._writer: StreamWriter = writer_for(request)
         self._heartbeat_seconds = wanted.heartbeat_seconds
         self._selection = Selection(tail.view, reader, wanted.tables, wanted.operations, messages=wanted.messages)
         self._snapshot_ts = max(begin.before.commit_ts, tail.view.horizon)
-        self._relations = Relations(tail.view.catalogs_at(self._snapshot_ts))
+        self._relations = Relations(tail.view.history.catalogs_at(self._snapshot_ts))
         try:
             self._require_tables(wanted.tables or frozenset())
         except SqlError as error:

@@ -110,7 +110,7 @@ class WebhookSenders:
 
     def _reconcile(self, session: aiohttp.ClientSession) -> None:
         """Start a sender for each active webhook that lacks one, and cancel all other senders."""
-        wanted = self._active() if self._is_in_charge() and not self._gateway.draining else {}
+        wanted = self._active() if self._is_in_charge() and not self._gateway.sessions.draining else {}
         for key in self._working.keys() - wanted.keys():
             self._working.pop(key)[1].cancel()
         for key, slot in wanted.items():
@@ -320,8 +320,8 @@ class WebhookSender:
         """
         gateway = self._gateway
         decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
-        proposal = Proposal(gateway.next_transaction_id(), gateway.view.snapshot, [(key, value, int(kind))])
-        gateway.journal.propose(proposal, partial(resolve_future, decided))
+        proposal = Proposal(gateway.backend.next_transaction_id(), gateway.view.snapshot, [(key, value, int(kind))])
+        gateway.backend.journal.propose(proposal, partial(resolve_future, decided))
         await decided
 
 

@@ -185,7 +185,7 @@ class WorkerSide:
             system.limit_memory(bytes_max)
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
         large_values.disable_size_checks()
-        self._kept = kept, session.view.become_worker()
+        self._kept = kept, session.view.store.become_worker()
         if session.view.store.is_remote:
             cast("RemoteStore", session.view.store).router.load_range_map = partial(self.ask, "range_map")
         if transaction_ids is not None:

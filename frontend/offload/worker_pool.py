@@ -57,8 +57,8 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.sequence_allocator import RunUsage, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
     from storage.local.write_spill import Overflow
-    from storage.ranges.gateway_view import GatewayView
     from storage.ranges.range_map import RangeMap
+    from storage.ranges.remote_store import RemoteStore
     from storage.view import StorageView
 
 FORK_SHARE = 10
@@ -574,7 +574,7 @@ class Worker:
         return transaction.lock_manager.take_nowait(key, transaction, strength)
 
     def _do_range_map(self) -> RangeMap:
-        return cast("GatewayView", self._session.view).range_map
+        return cast("RemoteStore", self._session.view.store).router.range_map
 
     def _do_locks(self) -> list[object]:
         return list(self._session.context.system.locks())

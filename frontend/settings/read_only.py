@@ -2,7 +2,7 @@
 
 A read-only session is enforced in four places, none of which looks at SQL text:
 
-    `Gateway._plan`      refuses a bound statement that writes, locks rows or calls a function with effects
+    `PlanService._plan`      refuses a bound statement that writes, locks rows or calls a function with effects
     `check_functions`    refuses such a function in an expression outside a plan, such as a domain's CHECK
     `dispatch.run`       runs only the utility statements of an allow-list; `copy.run` runs only COPY TO STDOUT
     `require_harmless`   keeps the role, the mode and the parameters for superusers as they are

@@ -50,7 +50,8 @@ from storage.encoding.messages import (
     SLOTS_STORAGE_ID,
     decode_message,
 )
-from storage.view import StorageView, changed_objects
+from storage.mvcc.catalog_history import changed_objects
+from storage.view import StorageView
 
 INSERT = int(Operation.INSERT)
 UPDATE = int(Operation.UPDATE)
@@ -247,7 +248,7 @@ class Decoder:
     def _catalogs_at(self, commit_ts: int) -> Catalogs:
         view = self._view
         self._catalogs_ts = max(commit_ts, view.horizon) if self._beyond_history else commit_ts
-        return view.catalogs_at(self._catalogs_ts)
+        return view.history.catalogs_at(self._catalogs_ts)
 
     def _next_relations(self, event: Event, *, is_whole: bool) -> Relations:
         """Return the tables after an event that changes the catalog.

@@ -36,7 +36,8 @@ from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.encoding.messages import MESSAGES_PREFIX
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.mvcc.catalog_history import CATALOG_PREFIX
+from storage.view import StorageView
 
 SLICE_SECONDS = 0.001
 ROWS_MAX = 500

@@ -36,7 +36,7 @@ def has_history(view: StorageView, principal: Principal, relation: StreamedRelat
 
     For a dropped table, the privileges at the time of the drop apply.
     """
-    table = view.last_known(relation.oid)
+    table = view.history.last_known(relation.oid)
     return HISTORY in principal.relation_privileges(table) if isinstance(table, Table) else principal.reads_all_history
 
 
@@ -90,7 +90,7 @@ class Permission:
     def __init__(self, view: StorageView, database: int, role: Callable[[], int], session_role: int = 0) -> None:
         self._session_role = session_role
         self._view = view
-        self._newest = view.current_catalog(database)
+        self._newest = view.history.current_catalog(database)
         self._role = role
         self._permitted: dict[StreamedRelation, tuple[int, ...]] = {}
         self._catalog_versions: tuple[object, ...] = ()
@@ -104,7 +104,7 @@ class Permission:
             self._permitted.clear()
         if self._permitted.get(relation) != columns:
             principal = Principal(catalog, self._role(), self._session_role)
-            known = self._view.last_known(relation.oid)
+            known = self._view.history.last_known(relation.oid)
             table = known if isinstance(known, Table) else relation.table
             schema = catalog.objects.get(table.schema)
             if isinstance(schema, Schema) and "U" not in principal.schema_privileges(schema.oid):

@@ -78,7 +78,7 @@ class Selection:
     ) -> None:
         self._view = view
         self._role = who.role
-        self._newest = view.current_catalog(who.database)
+        self._newest = view.history.current_catalog(who.database)
         self._tables = None if tables is None else frozenset(tables)
         self._operations = frozenset(operations)
         self._wants_messages = messages
@@ -179,7 +179,7 @@ class Selection:
         numbers = [column.number for column in relation.columns]
         if not could_read_in_versions(self._principal, relation, numbers, versions):
             return None
-        now = self._view.last_known(relation.oid)
+        now = self._view.history.last_known(relation.oid)
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
         if dropped.isdisjoint(numbers):
             return relation
@@ -217,8 +217,8 @@ class Selection:
         principal = self._principal
         if principal.is_superuser:
             return None
-        table = self._view.last_known(relation.oid)
-        schema = self._view.last_known(table.schema) if isinstance(table, Table) else None
+        table = self._view.history.last_known(relation.oid)
+        schema = self._view.history.last_known(table.schema) if isinstance(table, Table) else None
         reads_all = principal.has_privileges_of(READ_ALL_DATA_ROLE_OID)
         if not (isinstance(table, Table) and isinstance(schema, Schema)):
             return None if reads_all else denied("table", relation.name)

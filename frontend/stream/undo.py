@@ -173,7 +173,7 @@ def _read_changes(
             raise SqlError("0A000", f"cannot undo transaction {txid} because it contained DDL or TRUNCATE")
         if not event.part:
             _require_retained(view, event)
-            catalog = view.catalogs_at(event.commit_ts).of(context.catalog.database_oid)
+            catalog = view.history.catalogs_at(event.commit_ts).of(context.catalog.database_oid)
             objects = catalog.objects.values() if catalog is not None else ()
             then = {keys.prefix(item.storage, 0): item for item in objects if isinstance(item, Table)}
         writes = [write for write in event.writes if write[0][: keys.PREFIX_LENGTH] in then]

@@ -27,7 +27,7 @@ class _Entry(NamedTuple):
     """The first snapshot that sees a later version."""
 
 
-class CatalogHistory:
+class CatalogCache:
     """Historical catalogs by the time interval in which they were current, most recently used last."""
 
     def __init__(self) -> None:

@@ -77,14 +77,15 @@ class VersionedStore:
         written_since_publish: Storage ids (4 bytes each) that events have written to while `layers` was not empty.
         direct_loads: Maps a table or index prefix to the commit timestamp of its rows that are stored with timestamp 0.
         count_rows: Callback that returns the row count of a storage id at a snapshot, or None if that requires a scan.
-        estimate_bytes: The storage view's `estimate_bytes`. It is set together with `count_rows`.
+        estimate_bytes: `TableSizes.estimate_bytes`. It is set together with `count_rows`.
         archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
             also read the version archive.
+        remote_horizon: Commit timestamp (µs) before which all replicas of some range lack versions. 0 if it is local.
     """
 
     __slots__ = (
         "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
-        "estimate_bytes", "first_live_keys", "layers", "recent", "written_since_publish",
+        "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon", "written_since_publish",
     )  # fmt: skip
 
     is_remote = False
@@ -99,7 +100,7 @@ class VersionedStore:
         self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
         self.estimate_bytes: Callable[[int], int]
-        self.archived_us = 0
+        self.archived_us = self.remote_horizon = 0
         self._iterator: Any = None
         self._iterator_age = 0  # events applied since the iterator was created
 
@@ -250,8 +251,13 @@ class VersionedStore:
         self.recent.forget(self.first_live_keys.newest)
         self.release()
 
-    def take_iterator(self) -> Any:
-        """Transfer ownership of the shared iterator, if any, to the caller. The next read creates a new one."""
+    def become_worker(self) -> object:
+        """Switch to read-only operation in a forked worker.
+
+        Returns:
+            An object that the worker must keep alive, because freeing it might take a lock.
+        """
+        self.cache.is_worker = True
         iterator, self._iterator = self._iterator, None
         return iterator
 

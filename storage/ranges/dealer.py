@@ -21,8 +21,9 @@ from journal.errors import NodeFatal
 from journal.event import Event, Write
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.derived_indexes import are_steps
-from storage.view import CATALOG_PREFIX, PARTIAL_FORMAT, Frontier, StorageView
+from storage.view import PARTIAL_FORMAT, Frontier, StorageView
 
 _CATALOG = Bounds(CATALOG_PREFIX, keys.successor(CATALOG_PREFIX))
 

@@ -17,20 +17,24 @@ from collections import Counter, deque
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import cast
 
-from journal.event import Event, Write
+from journal.event import Event
 from journal.remote.channel import Endpoint
 from storage import waiting
 from storage.catalog.catalog import Catalog
+from storage.catalog.databases import Catalogs
 from storage.disk_room import DiskRoom
-from storage.mvcc.logical_sizes import Sizes
-from storage.mvcc.row_counts import RowCount, RowWrites, tally_of_summary
+from storage.mvcc.catalog_history import AppliedEvents
+from storage.mvcc.garbage import GarbageCollector
+from storage.mvcc.logical_sizes import Sizes, VersionBytes
+from storage.mvcc.row_counts import RowCount, RowCounts, RowWrites, tally_of_summary
+from storage.mvcc.table_sizes import TableSizes
 from storage.ranges.range_map import FIRST_KEY, RangeMap, changes_map
 from storage.ranges.read_requests import HOLD, TableTotal, ViewStatus
 from storage.ranges.remote_store import RemoteStore
 from storage.ranges.router import SLOW_SECONDS, Link, Router
-from storage.ranges.system_view import SystemView
+from storage.ranges.system_view import open_system_view
 from storage.view import Seed
 
 POLL_SECONDS = 1.0
@@ -50,17 +54,20 @@ _UNCOUNTED_EVENTS_MAX = 64
 logger = logging.getLogger(__name__)
 
 
-class GatewayView(SystemView):
-    """A view of all keys that stores only the system keys. `apply` takes events with their writes to tables.
+class GatewayView:
+    """Keeps a gateway's storage view current, from the journal's events and the storage nodes' reports.
 
     Args:
-        path, seed, later: As for `SystemView`.
+        path, seed, later: As for `open_system_view`.
         cache_bytes: The size of the row cache.
         timeout_seconds: How long a read waits for the storage nodes before it fails with 57P03.
-    """
 
-    store: RemoteStore
-    disk_room: DiskRoom
+    Attributes:
+        view: What sessions read: all keys, of which it stores only the system keys. Events must reach it through this
+            object's `apply`, because the row cache and the row counts must learn of every write.
+        write_delay_seconds: How long to hold back the reply to each commit, because storage nodes lag.
+        disk_room: The free space of the storage nodes.
+    """
 
     def __init__(
         self,
@@ -72,31 +79,24 @@ class GatewayView(SystemView):
         timeout_seconds: float = 10,
         later: Callable[[Callable[[], None]], object] | None = None,
     ) -> None:
-        self._router = Router(endpoint, timeout_seconds)
-        self.disk_room = DiskRoom(self._router.loop.time)
-        self._row_cache_bytes = cache_bytes
-        self._uncounted: list[Event] = []
-        self._large_tally: Counter[bytes] = Counter()
-        self._counted_before: dict[int, RowCount] = {}  # by storage id: what to add to the feed's counts
-        self._recounted: dict[int, int] = {}  # by storage id: the feed's change count at the last exact count
+        self.router = Router(endpoint, timeout_seconds)
+        self.disk_room = DiskRoom(self.router.loop.time)
+        self.write_delay_seconds = 0.0
         self._statuses: dict[Link, list[ViewStatus]] = {}
         self._unanswered: set[Link] = set()
         self._frontiers: deque[int] = deque(maxlen=len(WRITE_DELAYS_SECONDS) - 1)  # at the last polls
-        self._storage_horizon = 0
         self._tasks: list[asyncio.Task[None]] = []
-        super().__init__(path, seed, later=later)
-        for table in self.catalogs.tables():
-            self._row_counts.set(table.storage, 0)  # or DDL would take it for a new storage id
-        self._router.use(RangeMap.read(self.store, self.snapshot))
-        self.observers = (self._follow_map,)
-
-    def _new_store(self, database: Any, cache_bytes: int, column_bytes: int) -> RemoteStore:
-        return RemoteStore(database, self.snapshot, self._router, self._row_cache_bytes)
-
-    @property
-    def range_map(self) -> RangeMap:
-        """Return the range map at the frontier."""
-        return self._router.range_map
+        self.view = open_system_view(
+            path,
+            seed,
+            later=later,
+            new_store=lambda database, commit_ts, *_: RemoteStore(database, commit_ts, self.router, cache_bytes),
+            new_sizes=RemoteSizes,
+        )
+        self._store, self._sizes = cast(RemoteStore, self.view.store), cast(RemoteSizes, self.view.sizes)
+        self._sizes.begin(self.view.catalogs)
+        self.router.use(RangeMap.read(self._store, self.view.snapshot))
+        self.view.observers = (self._follow_map,)
 
     async def start(self, oldest_snapshot: Callable[[], int]) -> None:
         """Start polling the storage nodes, and wait briefly for the row counts. Call this after subscribing.
@@ -114,16 +114,105 @@ class GatewayView(SystemView):
         """Fail the open reads, and close the connections and the system view."""
         for task in self._tasks:
             task.cancel()
-        self._router.close()
-        super().close()
+        self.router.close()
+        self.view.close()
 
     # ── the feed ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def apply(self, events: Sequence[Event], *, is_selected: bool = False) -> None:
+    def apply(self, events: Sequence[Event]) -> None:
         """Apply the next events or parts. A large event may have only counts of its rows (`tally_of_summary`)."""
-        if events and events[0].position <= self.frontier.position:
-            events = [event for event in events if event.position > self.frontier.position]
-        self.store.follow(events)
+        if events and events[0].position <= self.view.frontier.position:
+            events = [event for event in events if event.position > self.view.frontier.position]
+        self._store.follow(events)
+        self._sizes.follow(events)
+        self.view.apply(events)
+
+    def _follow_map(self, events: Sequence[Event]) -> None:
+        if changes_map(events):
+            self.router.use(RangeMap.read(self._store, self.view.snapshot))
+
+    async def _recount(self, counted: asyncio.Future[None]) -> None:
+        while True:
+            due = self._sizes.changed_tables(self.view.catalogs)
+            try:
+                await waiting.call(self._sizes.recount_tables, due, self.view.snapshot)
+            except waiting.ReadFailed as error:
+                logger.info("could not count the rows of the tables: %s", error)
+                await asyncio.sleep(POLL_SECONDS)
+                continue
+            if not counted.done():
+                counted.set_result(None)
+            await asyncio.sleep(RECOUNT_POLLS * POLL_SECONDS)
+
+    # ── the state of the storage nodes ─────────────────────────────────────────────────────────────────────────────
+
+    async def _poll(self, oldest_snapshot: Callable[[], int]) -> None:
+        router = self.router
+        while True:
+            self._review_statuses()
+            self._frontiers.append(self.view.snapshot)
+            oldest = oldest_snapshot()
+            for link in router.links.values():
+                if link.channel is None:
+                    router.connect(link)
+                elif link in self._unanswered:
+                    link.slow_until = router.loop.time() + 2 * POLL_SECONDS
+                else:
+                    self._unanswered.add(link)
+                    link.channel.request(HOLD.name, oldest, HOLD.reply, partial(self._take, link, router.loop.time()))
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _take(self, link: Link, asked_at: float, statuses: list[ViewStatus] | None) -> None:
+        self._unanswered.discard(link)
+        if statuses is not None:
+            self._statuses[link] = sorted(statuses, key=lambda each: each.low)
+            seconds = min(self.router.loop.time() - asked_at, SLOW_SECONDS)
+            link.round_trip_seconds += (seconds - link.round_trip_seconds) / 4
+
+    def _review_statuses(self) -> None:
+        """Derive the horizon and the writers' delay from the last answers of the nodes that are connected."""
+        statuses = self._statuses = {link: views for link, views in self._statuses.items() if link.channel is not None}
+        horizon = lag_polls = 0
+        rooms = []
+        for key_range in self.router.range_map.ranges:
+            found = []
+            for link in self.router.replicas(key_range):
+                views = statuses.get(link, [])
+                place = bisect_right(views, key_range.low, key=lambda each: each.low) - 1
+                if place >= 0 and key_range.low < views[place].high:
+                    found.append(views[place])
+                    if len(self._frontiers) > 1 and views[place].snapshot < self._frontiers[-2]:
+                        link.slow_until = self.router.loop.time() + 2 * POLL_SECONDS
+            if found:  # commits do not wait for storage nodes that are gone
+                horizon = max(horizon, min(each.horizon for each in found))
+                rooms.append([each.room_bytes for each in found])
+                reached = max(each.snapshot for each in found)
+                lag_polls = max(lag_polls, sum(frontier > reached for frontier in self._frontiers))
+        self._store.remote_horizon = max(self._store.remote_horizon, horizon)
+        self.write_delay_seconds = WRITE_DELAYS_SECONDS[lag_polls]
+        self.disk_room.update(rooms)
+
+
+class RemoteSizes(TableSizes):
+    """The sizes of the tables on the storage nodes: their last counts, plus the writes in the feed since."""
+
+    def __init__(
+        self, view: AppliedEvents, garbage: GarbageCollector, row_counts: RowCounts, sizes: VersionBytes
+    ) -> None:
+        super().__init__(view, garbage, row_counts, sizes)
+        self._store = cast(RemoteStore, view.store)
+        self._uncounted: list[Event] = []
+        self._large_tally: Counter[bytes] = Counter()
+        self._counted_before: dict[int, RowCount] = {}  # by storage id: what to add to the feed's counts
+        self._recounted: dict[int, int] = {}  # by storage id: the feed's change count at the last exact count
+
+    def begin(self, catalogs: Catalogs) -> None:
+        """Count the feed's writes to the existing tables from zero. DDL would take them for new storage ids."""
+        for table in catalogs.tables():
+            self._row_counts.set(table.storage, 0)
+
+    def follow(self, events: Sequence[Event]) -> None:
+        """Count the writes of the next events or parts."""
         for event in events:
             if event.more or event.part:
                 self._count_part(event)
@@ -131,17 +220,6 @@ class GatewayView(SystemView):
                 self._uncounted.append(event)
         if len(self._uncounted) > _UNCOUNTED_EVENTS_MAX:
             self._count_writes()
-        super().apply(events)
-
-    def stage(self, txid: int, writes: list[Write]) -> None:
-        """Raise TypeError, because the row cache and the row counts must learn of every write from `apply`."""
-        raise TypeError("a gateway's view takes no rows before they commit; subscribe it without `early`")
-
-    def _follow_map(self, events: Sequence[Event]) -> None:
-        if changes_map(events):
-            self._router.use(RangeMap.read(self.store, self.snapshot))
-
-    # ── row counts and sizes ───────────────────────────────────────────────────────────────────────────────────────
 
     def _count_writes(self) -> None:
         if self._uncounted:
@@ -175,24 +253,25 @@ class GatewayView(SystemView):
         self._count_writes()
         return super().row_writes_in(catalog)
 
-    def _rows_at(self, storage: int, snapshot: int) -> int | None:
+    def rows_at(self, storage: int, snapshot: int) -> int | None:
+        """Return the exact number of rows from the storage nodes, or None if counting them requires a scan."""
         totals, is_exact = self.recount_tables([storage], snapshot)
         return totals[storage].rows if is_exact else None
 
     def estimate_bytes(self, storage: int) -> int:
         """Return the logical size of a table's rows, from their mean size when they were last counted."""
-        rows, counted = self.row_count(storage).rows, self.store.last_counts.get(storage)
+        rows, counted = self.row_count(storage).rows, self._store.last_counts.get(storage)
         return rows * counted.size_bytes // counted.rows if counted and counted.rows else rows * ROW_BYTES_DEFAULT
 
     def measure_sizes(self) -> Generator[None, None, Sizes]:
         """Return the logical sizes from the storage nodes. The generator's only step waits for them."""
         yield from ()
-        return self.store.measure_sizes()
+        return self._store.measure_sizes()
 
     def recount_tables(self, storages: Sequence[int], snapshot: int) -> tuple[dict[int, TableTotal], bool]:
         """Return `RemoteStore.count_tables`, and correct this view's counts with it if `snapshot` is the frontier."""
-        fed = {storage: self._counted_in_feed(storage) for storage in storages if snapshot >= self.snapshot}
-        totals, is_exact = self.store.count_tables(storages, snapshot)
+        fed = {storage: self._counted_in_feed(storage) for storage in storages if snapshot >= self._view.snapshot}
+        totals, is_exact = self._store.count_tables(storages, snapshot)
         for storage, (rows, changes) in fed.items():
             total, before = totals[storage], self._counted_before.get(storage)
             if is_exact or before is None:
@@ -202,87 +281,13 @@ class GatewayView(SystemView):
                 self._recounted[storage] = changes
         return totals, is_exact
 
-    async def _recount(self, counted: asyncio.Future[None]) -> None:
-        while True:
-            storages = {table.storage for table in self.catalogs.tables()}
-            for known in (self._counted_before, self.store.last_counts, self._recounted):
-                for storage in known.keys() - storages:
-                    del known[storage]
-            due = [
-                each for each in sorted(storages) if self._recounted.get(each) != self._counted_in_feed(each).changes
-            ]
-            try:
-                await waiting.call(self.recount_tables, due, self.snapshot)
-            except waiting.ReadFailed as error:
-                logger.info("could not count the rows of the tables: %s", error)
-                await asyncio.sleep(POLL_SECONDS)
-                continue
-            if not counted.done():
-                counted.set_result(None)
-            await asyncio.sleep(RECOUNT_POLLS * POLL_SECONDS)
-
-    # ── the state of the storage nodes ─────────────────────────────────────────────────────────────────────────────
-
-    @property
-    def horizon(self) -> int:
-        """Return the commit timestamp (µs) before which the system view, or all replicas of a range, lack versions."""
-        return max(super().horizon, self._storage_horizon)
-
-    async def _poll(self, oldest_snapshot: Callable[[], int]) -> None:
-        router = self._router
-        while True:
-            self._review_statuses()
-            self._frontiers.append(self.snapshot)
-            oldest = oldest_snapshot()
-            for link in router.links.values():
-                if link.channel is None:
-                    router.connect(link)
-                elif link in self._unanswered:
-                    link.slow_until = router.loop.time() + 2 * POLL_SECONDS
-                else:
-                    self._unanswered.add(link)
-                    link.channel.request(HOLD.name, oldest, HOLD.reply, partial(self._take, link, router.loop.time()))
-            await asyncio.sleep(POLL_SECONDS)
-
-    def _take(self, link: Link, asked_at: float, statuses: list[ViewStatus] | None) -> None:
-        self._unanswered.discard(link)
-        if statuses is not None:
-            self._statuses[link] = sorted(statuses, key=lambda each: each.low)
-            seconds = min(self._router.loop.time() - asked_at, SLOW_SECONDS)
-            link.round_trip_seconds += (seconds - link.round_trip_seconds) / 4
-
-    def _review_statuses(self) -> None:
-        """Derive the horizon and the writers' delay from the last answers of the nodes that are connected."""
-        statuses = self._statuses = {link: views for link, views in self._statuses.items() if link.channel is not None}
-        horizon = lag_polls = 0
-        rooms = []
-        for key_range in self.range_map.ranges:
-            found = []
-            for link in self._router.replicas(key_range):
-                views = statuses.get(link, [])
-                place = bisect_right(views, key_range.low, key=lambda each: each.low) - 1
-                if place >= 0 and key_range.low < views[place].high:
-                    found.append(views[place])
-                    if len(self._frontiers) > 1 and views[place].snapshot < self._frontiers[-2]:
-                        link.slow_until = self._router.loop.time() + 2 * POLL_SECONDS
-            if found:  # commits do not wait for storage nodes that are gone
-                horizon = max(horizon, min(each.horizon for each in found))
-                rooms.append([each.room_bytes for each in found])
-                reached = max(each.snapshot for each in found)
-                lag_polls = max(lag_polls, sum(frontier > reached for frontier in self._frontiers))
-        self._storage_horizon = max(self._storage_horizon, horizon)
-        self.write_delay_seconds = WRITE_DELAYS_SECONDS[lag_polls]
-        self.disk_room.update(rooms)
-
-    # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
-
-    def become_worker(self) -> object:
-        """Switch to read-only operation in a forked worker, with connections of its own."""
-        inherited = self._router  # freeing its sockets would close descriptors that the worker has reused
-        self._router = self.store.router = inherited.for_worker()
-        self.write_delay_seconds = 0.0
-        waiting.block_with(self._router.block)
-        return super().become_worker(), inherited
+    def changed_tables(self, catalogs: Catalogs) -> list[int]:
+        """Forget the dropped tables, and return the storage ids that have changed since their last exact count."""
+        storages = {table.storage for table in catalogs.tables()}
+        for known in (self._counted_before, self._store.last_counts, self._recounted):
+            for storage in known.keys() - storages:
+                del known[storage]
+        return [each for each in sorted(storages) if self._recounted.get(each) != self._counted_in_feed(each).changes]
 
 
 def _raise_failure(task: asyncio.Task[None]) -> None:

@@ -64,7 +64,7 @@ def merge_ranges(path: Path, sources: Iterable[Source], events: Callable[[int, i
         apply_all(merged, events(oldest.position, newest))
         if merged.frontier.position != newest:
             raise CorruptData(f"the events end at position {merged.frontier.position}, before position {newest}")
-        merged.recount()
+        merged.sizes.recount(merged.catalogs)
 
 
 def _write(view: StorageView, records: Iterator[tuple[bytes, bytes]]) -> None:

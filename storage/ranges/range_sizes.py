@@ -19,7 +19,7 @@ KEYS_PER_STEP = 1500
 
 def size_bytes(view: StorageView) -> int:
     """Return the approximate size of a view's rows and index entries, including old versions. Reads no keys."""
-    return sum(view.version_bytes().values()) + sum(size for _, size in _archive_files(view))
+    return sum(view.sizes.version_bytes().values()) + sum(size for _, size in _archive_files(view))
 
 
 def _archive_files(view: StorageView) -> list[tuple[bytes, int]]:
@@ -38,7 +38,7 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
     The generator yields every few milliseconds, and events may be applied in between. It reads part of one table or
     index. The result has no version suffix, so all versions of a key are on the same side.
     """
-    sizes, files, half = view.version_bytes(), _archive_files(view), size_bytes(view) // 2
+    sizes, files, half = view.sizes.version_bytes(), _archive_files(view), size_bytes(view) // 2
     below, middle, previous = 0, b"", b""
     for prefix in sorted(sizes):
         archived = [file for file in files if file[0].startswith(prefix)]

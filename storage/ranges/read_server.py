@@ -359,14 +359,16 @@ class ReadServer:
         added = _rows_added_since(view, request.snapshot, request.storages)
         totals = Totals(*view.bounds, is_exact=added is not None)
         for storage in request.storages:
-            rows, changes = view.row_count(storage)
+            rows, changes = view.sizes.row_count(storage)
             then = rows - (added or {}).get(storage, 0)
-            totals.tables[storage] = TableTotal(then, changes, view.estimate_bytes(storage) * then // max(rows, 1))
+            totals.tables[storage] = TableTotal(
+                then, changes, view.sizes.estimate_bytes(storage) * then // max(rows, 1)
+            )
         return totals
 
     def _measure(self, request: TotalsRequest) -> _Measurement | str:
         view = self._admit(self._replicas.replica_for(request.key), request.snapshot)
-        return view if isinstance(view, str) else _Measurement(view, view.measure_sizes())
+        return view if isinstance(view, str) else _Measurement(view, view.sizes.measure_sizes())
 
     def _measure_more(self, measurement: _Measurement) -> _Measurement | Totals | str:
         view = self._admitted = measurement.view

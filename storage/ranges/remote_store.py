@@ -49,6 +49,7 @@ from storage.ranges.remote_scans import RemoteColumnScan, RemoteScan, Replies
 from storage.ranges.router import Request, Router
 from storage.ranges.system_view import SystemStore
 from storage.store import ProjectedScan, Scan
+from storage.waiting import block_with
 
 CACHE_BYTES_MIN = 4 << 20
 """The smallest size of the row cache, which must hold the rows of statements that are about to run again."""
@@ -105,6 +106,13 @@ class RemoteStore(SystemStore):
         self._begun_bytes = 0
         self._turn = 0
         self.lookups_count = self.misses_count = 0  # of the row cache
+
+    def become_worker(self) -> object:
+        """Switch to read-only operation in a forked worker, with connections of its own."""
+        inherited = self.router  # freeing its sockets would close descriptors that the worker has reused
+        self.router = inherited.for_worker()
+        block_with(self.router.block)
+        return super().become_worker(), inherited
 
     def follow(self, events: Sequence[Event]) -> None:
         """Update the caches for the next events, given with their writes to tables."""

@@ -56,7 +56,8 @@ from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, t
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
-from storage.view import StorageView, new_block_cache
+from storage.view import StorageView
+from storage.view_files import new_block_cache
 
 SERVED = "served ranges"
 """The kind of request (with the body 0) for a storage node's record and the bounds of the ranges that it serves."""
@@ -224,7 +225,7 @@ class StorageNode:
     @property
     def room_bytes(self) -> int:
         """Return how much more the disk can take before its reserve, once the memtables have been written."""
-        return max(room_bytes(self._files.folder) - sum(view.memtable_bytes for view in self._replicas), 0)
+        return max(room_bytes(self._files.folder) - sum(view.files.memtable_bytes for view in self._replicas), 0)
 
     def report(self) -> StorageReport:
         """Describe the node's copies, and start searching for the middle key of any that is too large."""
@@ -636,7 +637,7 @@ class StorageNode:
                 shutil.rmtree(path, ignore_errors=True)
                 raise
             else:
-                self._spawn_for(replica, replica.view.reclaim_space())
+                self._spawn_for(replica, replica.view.files.reclaim_space())
                 await asyncio.wait([self._spawn(self._catch_up([replica]))])
                 if replica.is_current:
                     logger.info("built a replica of range %s from %s", bounds, origin)
@@ -672,7 +673,7 @@ class StorageNode:
         cache_bytes = self._limits.cache_bytes
         for view in _largest({view: view.store.cached_bytes for view in self._replicas}, cache_bytes // 2):
             view.store.drop_caches()
-        for view in _largest({view: view.memtable_bytes for view in self._replicas}, cache_bytes // 4):
+        for view in _largest({view: view.files.memtable_bytes for view in self._replicas}, cache_bytes // 4):
             self._spawn_for(self._replicas[view], self._flush(self._replicas[view]))
 
     async def _flush(self, replica: _Replica) -> None:

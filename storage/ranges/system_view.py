@@ -1,7 +1,7 @@
 """System views for nodes that keep nothing on disk: a member sends its system keys, and the node builds a view of them.
 
     serve_system_keys(endpoint, view)                             once, at every member with a storage view
-    view = SystemView(path, await fetch_system_keys(client.call))
+    view = open_system_view(path, await fetch_system_keys(client.call))
     client.subscribe(view.apply, view.frontier.position, commit_ts=view.snapshot)
 
 The time depends on the number of system keys and not on the tables. The member keeps no state between two pieces: each
@@ -30,8 +30,9 @@ from storage.encoding.bounds import SYSTEM_KEYS
 from storage.encoding.messages import MESSAGES_STORAGE_ID, NOTIFICATIONS_STORAGE_ID
 from storage.encoding.versions import VERSION_LENGTH, inverted, key_of
 from storage.mvcc.store import StoredScan, VersionedStore
+from storage.mvcc.table_sizes import TableSizes
 from storage.store import Scan
-from storage.view import Seed, StorageView
+from storage.view import NewStore, Seed, StorageView
 from storage.waiting import ReadFailed
 
 SYSTEM_PIECE = "system keys"
@@ -135,37 +136,6 @@ async def fetch_system_keys(call: Call) -> Seed:
     return Seed(first.position, first.commit_ts, horizon, versions)
 
 
-class SystemView(StorageView):
-    """A temporary system view. It replaces whatever is at `path`, and `close` deletes it.
-
-    Its owner should collect its garbage like that of any other storage view.
-    """
-
-    partial_format = "boreal temporary view"  # it lacks history, so it must never be opened as a durable one
-
-    def __init__(self, path: Path, seed: Seed, *, later: Callable[[Callable[[], None]], object] | None = None) -> None:
-        shutil.rmtree(path, ignore_errors=True)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        super().__init__(
-            path,
-            bounds=SYSTEM_KEYS,
-            cache_bytes=CACHE_BYTES,
-            write_buffer_bytes=WRITE_BUFFER_BYTES,
-            later=later,
-            seed=seed,
-        )
-
-    def _new_store(self, database: Any, cache_bytes: int, column_bytes: int) -> VersionedStore:
-        return SystemStore(database, self.snapshot, cache_bytes, column_bytes)
-
-    def close(self) -> None:
-        """Close the view and delete its directory."""
-        try:
-            super().close()
-        finally:
-            shutil.rmtree(self.path, ignore_errors=True)
-
-
 class SystemStore(VersionedStore):
     """A store that refuses the reads that would need versions which were not fetched."""
 
@@ -210,3 +180,30 @@ class SystemStore(VersionedStore):
     def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
         self._require_history(low, snapshot)
         return super().dedicated_scan(low, high, snapshot, reverse=reverse)
+
+
+def open_system_view(
+    path: Path,
+    seed: Seed,
+    *,
+    later: Callable[[Callable[[], None]], object] | None = None,
+    new_store: NewStore = SystemStore,
+    new_sizes: type[TableSizes] = TableSizes,
+) -> StorageView:
+    """Create a temporary system view. It replaces whatever is at `path`, and `close` deletes it.
+
+    Its owner should collect its garbage like that of any other storage view.
+    """
+    shutil.rmtree(path, ignore_errors=True)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return StorageView(
+        path,
+        bounds=SYSTEM_KEYS,
+        cache_bytes=CACHE_BYTES,
+        write_buffer_bytes=WRITE_BUFFER_BYTES,
+        later=later,
+        seed=seed,
+        is_temporary=True,
+        new_store=new_store,
+        new_sizes=new_sizes,
+    )

@@ -12,7 +12,7 @@ from frontend.columnar import store
 
 def test_a_process_that_does_not_end(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
-        columns, process = store.ColumnStore(Mock(observers=()), 1, int), Mock(spec=["kill", "poll"])
+        columns, process = store.ColumnStore(Mock(observers=()), 1, int, None), Mock(spec=["kill", "poll"])
         columns._process, process.poll.return_value = process, None
         with monkeypatch.context() as patch, pytest.raises(TimeoutError):
             patch.setattr(store, "EXIT_SECONDS_MAX", 0.02)

@@ -292,3 +292,7 @@ def test_settings_of_members_without_members(key: str) -> None:
 def test_values_that_would_crash_a_single_node(key: str, value: str) -> None:
     with pytest.raises(ConfigError, match=f"(?i){key}"):
         load(None, {f"BOREAL_{key.upper()}": value}, {})
+
+
+def test_a_removed_optimization_can_still_be_turned_off() -> None:
+    assert load(None, {"BOREAL_OPTIMIZATIONS_OFF": "row_pages"}, {}).optimizations_off == ("row_pages",)

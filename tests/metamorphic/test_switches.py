@@ -157,7 +157,7 @@ WITNESSES = {
     "column_pages": ("ColumnScan.fetch", "select sum(b) from c"),
     "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
     "row_hints": ("row_finder", "select b from c where id = 1"),
-    "row_counts": ("StorageView._rows_at", "select count(*) from c"),
+    "row_counts": ("TableSizes.rows_at", "select count(*) from c"),
     "in_place_arrays": (
         "with_element",
         "create or replace function squares() returns int[] language plpgsql as $$ declare a int[]; b int[]; begin"
@@ -181,15 +181,15 @@ WITNESSES = {
     ),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
-    "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
+    "literal_lifting": ("PlanService._plan_lifted", "select b from c where id = 1"),
     "list_lifting": ("Expressions._quantified", "select id from c where b not in (1, 2, 3, 4, 5, 6, 7, 8)"),
-    "plan_cache": ("not Gateway._plan", "select b from c where id = 1"),
+    "plan_cache": ("not PlanService._plan", "select b from c where id = 1"),
     "plan_dependencies": (
-        "not Gateway._plan",
+        "not PlanService._plan",
         "drop table if exists unrelated; create table unrelated ()",
         "select b from c where id = 1",
     ),
-    "comment_removal": ("not Gateway._plan", "select b from c where id = 1 /* the second */"),
+    "comment_removal": ("not PlanService._plan", "select b from c where id = 1 /* the second */"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
     "extended_fast_path": (
         "PreparedBatch.take_plan",
@@ -225,8 +225,8 @@ class TracedNode:
         """Set the switches, and discard the plans that were made with others."""
         optimizations.turn_off(names)
         assert self.node.gateway is not None
-        self.node.gateway.plans.clear()
-        self.node.gateway.prepared_plans.clear()
+        self.node.gateway.planner.plans.clear()
+        self.node.gateway.planner.prepared_plans.clear()
 
     def run(self, *statements: str, prepare: bool = False) -> tuple[list[str], set[str], str]:
         """Return the last statement's rows, the functions that were called, and the code that was generated."""
@@ -294,7 +294,7 @@ def test_switch_changes_what_is_called(node: TracedNode, name: str) -> None:
         node.turn_off(off)
         for sql in FRESH:
             node.connection.execute(sql.encode())
-        if witness == "not Gateway._plan":
+        if witness == "not PlanService._plan":
             node.run("select b from c where id = 1")
         rows, called, source = node.run(*statements)
         node.connection.execute("reset boreal.analytics")

@@ -22,8 +22,11 @@ from unittest.mock import patch
 from rocksdict import Checkpoint
 
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
-from frontend.gateway.node_state import Gateway
+from frontend.evaluation.strong_reads import LocalReads
+from frontend.gateway.backend import Backend
+from frontend.gateway.node_state import Gateway, GatewayOptions
 from frontend.gateway.region import Region
+from frontend.offload.worker_pool import WorkerPool
 from frontend.session.protocol.startup import open_session
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
@@ -52,8 +55,8 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
     """
     with (
         patch("frontend.offload.tasks.perf_counter", loop.time),
-        patch("frontend.gateway.node_state.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
-        patch("frontend.gateway.node_state.FRAGMENT_BYTES", FRAGMENT_BYTES),
+        patch("frontend.gateway.committer.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
+        patch("frontend.gateway.committer.FRAGMENT_BYTES", FRAGMENT_BYTES),
         patch("frontend.gateway.index_builds.ROWS_MAX", 6),
         patch("frontend.gateway.index_builds.CHUNK_ROWS", 2),
         patch("frontend.gateway.index_builds.GONE_SECONDS", 1.0),
@@ -111,17 +114,30 @@ class Gateways:
         replica.transport.on_channel = endpoint.accept
         roster = partial(GatewayServices(replica, endpoint).sql_members, replica.settings.region)
         region = Region(node.name, endpoint, roster, self._cluster.loop.time, replica.environment.clock.wall_us)
-        gateway = Gateway(
-            view,
-            JournalAdapter(replica, retries=True),
-            HistoryAdapter(replica.events, replica.reads.closed_now_us),
-            replica.transaction_ids.next,
+        loop, next_id = self._cluster.loop, replica.transaction_ids.next
+        backend = Backend(
+            view=view,
+            remote=None,
+            journal=JournalAdapter(replica, retries=True),
+            history=HistoryAdapter(replica.events, replica.reads.closed_now_us),
+            next_transaction_id=next_id,
+            several_ids=lambda count: [next_id() for _ in range(count)],
             node_id=node.number,
-            monotonic=self._cluster.loop.time,
+            reads=LocalReads(),
+            stream=None,
             region=region,
+            hurry=lambda: None,
+            is_multi_region=lambda: False,
+            member_formats=dict,
+            begin_derivation=lambda txid, snapshot: None,
+            member_room_bytes=lambda: 0,
+            fetch_ranges=partial(asyncio.sleep, 0, None),
+            leads=lambda: replica.is_leader,
+            in_background=loop.call_soon,
+            later=loop.call_later,
+            monotonic=loop.time,
         )
-        self._gateways[node.name] = gateway
-        gateway.index_builds.leads = lambda: replica.is_leader
+        gateway = self._gateways[node.name] = Gateway(backend, GatewayOptions(), WorkerPool(), None)
 
         async def listen() -> None:
             await serve_sql(node, gateway, CancelRegistry(node.number))

@@ -19,7 +19,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from storage import view as view_module
+from storage import view_files
 from storage.view import StorageView
 from tests.simulation.cluster import Cluster
 from tests.simulation.loop import Process, current_process
@@ -59,12 +59,12 @@ class RealDisks:
             if not view.is_closed:
                 view.is_closed = True
                 view.store.release()
-                view._database.close()
+                view.files.database.close()
 
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Make storage views deterministic, and close all that are still open at the end."""
-        options, initialize = view_module._options, StorageView.__init__
+        options, initialize = view_files._options, StorageView.__init__
         flush, flush_applied = StorageView._flush, StorageView.flush_applied
 
         def without_compaction(*arguments: Any) -> Any:
@@ -88,7 +88,7 @@ class RealDisks:
                 await flush_applied(view)
 
         with (
-            patch.object(view_module, "_options", without_compaction),
+            patch.object(view_files, "_options", without_compaction),
             patch.object(shutil, "disk_usage", lambda path: (DISK_BYTES, 0, DISK_BYTES)),
             patch.multiple(
                 StorageView,

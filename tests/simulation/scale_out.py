@@ -133,7 +133,7 @@ class JournalClientNode(SimulatedNode):
         await part.start()
         if isinstance(part, GatewayClient):
             sql = _Sql(part, WireLimits(), has_tls=False)
-            journal: Any = sql.gateway.journal
+            journal: Any = sql.gateway.backend.journal
             journal.propose = partial(self._propose, journal.propose, part.view)
             await sql._join_region()
             await serve_sql(self, sql.gateway, sql.registry)
@@ -177,8 +177,8 @@ class _Sql(GatewaySql):
     def _worker_pool(self, transaction_ids: object, view: object) -> WorkerPool:
         return WorkerPool()
 
-    def _watch(self, copies: WorkerPool) -> Watchdog:
-        return Watchdog(copies, 1.0)
+    def _watch(self, watchdog: Watchdog) -> None:
+        """Leave the watchdog stopped."""
 
 
 class _Retention(Retention):

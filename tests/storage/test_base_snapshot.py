@@ -78,7 +78,7 @@ def test_base_snapshot_plus_later_events_equals_full_replay(tmp_path: Path) -> N
         for snapshot in range(horizon, 600, 10):
             for key in KEYS if snapshot < 10 * TRUNCATED else NEW_KEYS:
                 assert view.store.get(key, snapshot) == whole.store.get(key, snapshot)
-            assert view.catalogs_at(snapshot).first.objects == whole.catalogs_at(snapshot).first.objects
+            assert view.history.catalogs_at(snapshot).first.objects == whole.history.catalogs_at(snapshot).first.objects
         view.close()
     whole.close()
 

@@ -31,7 +31,7 @@ SETTINGS = ReplicaSettings(directory="/j", entry_bytes_max=4 << 10, event_segmen
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(early_apply, "ROWS_PER_STEP", 7)
     monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", 7)
-    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)  # treat the table as already existing
+    monkeypatch.setattr(StorageView, "is_known", lambda view, prefix: True)  # treat the table as already existing
 
 
 def rows(value: bytes, kind: int = 0, count: int = ROWS) -> list[Write]:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from storage.comparison import contents
 from storage.encoding import keys
-from storage.erasure import erase_view, erased_us
+from storage.erasure import drop_unowned, erase_view, erased_us
 from storage.store import NEWEST
 from storage.view import StorageView
 from tests.storage.test_view import KEYS, PREFIX, catalog_event, event, table_record
@@ -37,7 +37,7 @@ def test_only_old_rows_without_a_table_are_dropped(tmp_path: Path) -> None:
     view.apply([catalog_event(1, table_record()), event(2, [row(1000, b"dropped later"), row(1001, b"old")])])
     view.apply([catalog_event(3, table_record(storage=1002)), event(4, [row(1002, b"current"), row(1003, b"later")])])
     view.stage(7, [row(1004, b"uncommitted")])
-    view.drop_unowned(25)
+    drop_unowned(view, 25)
     while view.collect(25):
         pass
     assert [value for stored, value in contents(view) if stored >= PREFIX] == [b"dropped later", b"current", b"later"]

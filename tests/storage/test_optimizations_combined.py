@@ -51,6 +51,7 @@ class History:
     def __init__(self, seed: int, path: Path) -> None:
         self.random = random.Random(seed)
         self.view = StorageView(path, cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
+        self.ahead = column_pages.ReadAhead(self.view.store)
         self.versions: Versions = {}
         self.reads: list[tuple[int, Iterator[None]]] = []
         self.met: Counter[str] = Counter()
@@ -105,7 +106,7 @@ class History:
             view.collect(oldest - chance.choice([0, 50]), keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:
             view.prepare_fork()
-        view.read_ahead()
+        self.ahead.step(view.snapshot)
 
     def read(self) -> None:
         """Start a read, and advance the reads that are in progress."""
@@ -126,7 +127,7 @@ class History:
 
     def _measuring(self) -> Iterator[None]:
         rows = seen(self.versions, self.view.snapshot)
-        sizes = yield from self.view.measure_sizes()
+        sizes = yield from self.view.sizes.measure_sizes()
         for place in PLACES:
             assert sizes.get(place, 0) == sum([len(key + rows[key]) for key in rows if key.startswith(place)])
 
@@ -168,7 +169,7 @@ class History:
 def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, value in TINY:
         monkeypatch.setattr(module, name, value)
-    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
+    monkeypatch.setattr(StorageView, "is_known", lambda view, prefix: True)
     if seed % 4 == 3:  # an ingestion takes several fsyncs
         monkeypatch.setattr(sorted_loads.SortedLoader, "_may_use_files", lambda loader: True)
     history = History(seed, tmp_path / "view")
@@ -208,7 +209,7 @@ def test_an_emptied_queue_has_no_rows_of_other_tables(tmp_path: Path) -> None:
 def test_a_long_scan_does_not_see_a_loaded_row_that_was_deleted_before_it_began(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
+    monkeypatch.setattr(StorageView, "is_known", lambda view, prefix: True)
     view = StorageView(tmp_path / "view")
     view.stage(1, [(key, b"row", int(WriteKind.INSERT)) for key in KEYS[:3]])
     view.publish(_event(1, [], part=1))
@@ -223,7 +224,7 @@ def test_a_long_scan_does_not_see_a_loaded_row_that_was_deleted_before_it_began(
 
 
 def test_scan_of_only_staged_writes_hides_their_deleted_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
+    monkeypatch.setattr(StorageView, "is_known", lambda view, prefix: True)
     view = StorageView(tmp_path / "view")
     rows = [TABLES[0] + bytes([number]) for number in range(5)]
     view.stage(1, [(key, b"", WriteKind.DELETE) if key == rows[3] else (key, b"row", WriteKind.INSERT) for key in rows])

@@ -26,8 +26,9 @@ from storage.catalog.objects import PUBLIC_OID, Column, Index, KeyPart, Table, e
 from storage.comparison import compare, contents, replay
 from storage.encoding import keys
 from storage.encoding.versions import inverted
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.store import VersionedStore
-from storage.view import CATALOG_PREFIX, META_KEY, StorageView
+from storage.view import META_KEY, StorageView
 
 PREFIX = keys.prefix(1000, 0)
 KEYS = [PREFIX + bytes([number]) for number in range(6)]
@@ -117,7 +118,7 @@ def test_reads_garbage_and_replay(
 
     check(snapshot)
     check(view.snapshot)
-    assert view.row_count(1000).rows == len(model(history, view.snapshot))
+    assert view.sizes.row_count(1000).rows == len(model(history, view.snapshot))
     while view.archive(min(settled, view.snapshot), keys_max=2):
         pass
     check(snapshot)
@@ -138,7 +139,7 @@ def test_reads_garbage_and_replay(
     view = StorageView(directory / "view")
     assert view.frontier.position == len(history)
     assert view.horizon == kept
-    assert view.row_count(1000).rows == len(model(history, view.snapshot))
+    assert view.sizes.row_count(1000).rows == len(model(history, view.snapshot))
     for at in (*readable, view.snapshot):
         check(at)
     view.close()
@@ -158,7 +159,7 @@ def test_events_are_written_to_rocksdb_in_batches(tmp_path: Path) -> None:
     """Check that writes are deferred, unless too many are pending or a caller requests the database."""
     due: list[Callable[[], None]] = []
     view = StorageView(tmp_path / "view", later=due.append)
-    held = view._database  # direct access, which does not write the pending events
+    held = view.files.database  # direct access, which does not write the pending events
     for position in range(1, 101):
         view.apply([event(position, [(KEYS[position % 6], b"%d" % position, 1)])])
     assert len(due) == 1
@@ -288,7 +289,7 @@ def test_catalog_follows_events_and_restarts(tmp_path: Path) -> None:
     view.apply([catalog_event(2, None)])
     assert view.catalogs.first.relation(PUBLIC_OID, "t") is None
     assert before.relation(PUBLIC_OID, "t") is not None
-    assert view.load_catalogs(10).first.table(20000) == table_record(version=10)
+    assert view.history.load_catalogs(10).first.table(20000) == table_record(version=10)
     view.close()
     view = StorageView(tmp_path / "view")
     assert view.catalogs.first.relation(PUBLIC_OID, "t") is None
@@ -318,7 +319,7 @@ def test_multi_part_catalog_changes_take_effect_when_the_event_is_complete(tmp_p
     view.apply(rest[1:])
     assert oids(view.catalogs.first) == [20000, 20001, 20002, 20003]
     assert view.catalogs.first.version == 20
-    assert view.catalogs.first.objects == view.load_catalogs(20).first.objects
+    assert view.catalogs.first.objects == view.history.load_catalogs(20).first.objects
     view.apply([event(3, [(KEYS[0], b"row", 0)])])
     assert oids(view.catalogs.first) == [20000, 20001, 20002, 20003]
     view.close()
@@ -330,7 +331,7 @@ def test_write_error_in_garbage_collection_stops_the_node(tmp_path: Path) -> Non
     view.apply([catalog_event(1, table_record()), catalog_event(2, table_record(storage=1001))])
     view.flush()
     read_only = Rdict(str(view.path), Options(raw_mode=True), access_type=AccessType.read_only())
-    view._garbage._database = read_only
+    view.garbage._database = read_only
     with pytest.raises(NodeFatal, match="read only"):
         view.collect(100)
     read_only.close()

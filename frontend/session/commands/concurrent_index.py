@@ -70,7 +70,7 @@ def must_defer(client: Client, node: ast.CreateIndex) -> bool:
     block = client.block
     if block.has_several or block.modes.read_only or (block.transaction is not None and block.transaction.must_propose):
         return False
-    table = client.gateway.resolve_relation(client.context, node.relation)
+    table = client.gateway.planner.resolve_relation(client.context, node.relation)
     return has_writers(block.current(), table.oid)
 
 
@@ -85,7 +85,7 @@ def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) ->
         environment.submitted.clear()
         yield from execute_ddl(client, node, environment)
         for job in environment.submitted:
-            defer(environment, job, client.gateway.node_id)
+            defer(environment, job, client.gateway.backend.node_id)
 
     yield from client.runner.until_committed(lambda: client.runner.execute(define))
     return environment.submitted
@@ -113,7 +113,7 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     """
     if node.relation is None:
         return
-    relation = client.gateway.resolve_relation(client.context, node.relation)
+    relation = client.gateway.planner.resolve_relation(client.context, node.relation)
     if isinstance(node, ast.Reindex) and (not isinstance(relation, Index) or relation.valid):
         return  # no index has to be built
     oid = relation.table if isinstance(relation, Index) else relation.oid

@@ -58,7 +58,7 @@ def _opened(
     client: Client, node: ast.DeclareCursor, query: ast.Statement, arguments: Arguments
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
-    planned = client.gateway.plan_inner(client.context, query, arguments)
+    planned = client.gateway.planner.plan_inner(client.context, query, arguments)
     if planned.bound.writes:
         _check_locking(node, query)
     code = 1 if node.binary else 0

@@ -68,7 +68,7 @@ class SessionEnvironment:
     @property
     def catalogs(self) -> Catalogs:
         """Return the catalogs of all databases at the transaction's snapshot."""
-        return self._client.view.catalogs_at(self._client.block.current().snapshot)
+        return self._client.view.history.catalogs_at(self._client.block.current().snapshot)
 
     @property
     def has_several(self) -> bool:
@@ -85,7 +85,9 @@ class SessionEnvironment:
     def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
         """Try to have the storage views compute a new index's entries, and return whether they have."""
         gateway = self._client.gateway
-        return derive_index(gateway.view, gateway.begin_derivation, gateway.member_room_bytes, self.transaction, first)
+        return derive_index(
+            gateway.view, gateway.backend.begin_derivation, gateway.backend.member_room_bytes, self.transaction, first
+        )
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
@@ -94,9 +96,9 @@ class SessionEnvironment:
             raise unsupported("CREATE TABLE AS EXECUTE")
         client.block.current()
         if stored:
-            planned = client.gateway.plan_stored(client.context, query)
+            planned = client.gateway.planner.plan_stored(client.context, query)
         else:
-            planned = client.gateway.plan_inner(client.context, query, self._arguments)
+            planned = client.gateway.planner.plan_inner(client.context, query, self._arguments)
         planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
         batches: Iterator[Batch | Sleep] = iter(planned.compiled.run(state))
@@ -257,7 +259,7 @@ def execute_ddl(
         raise unsupported("DDL in a function that a domain or another DDL statement calls")
     has_query = isinstance(statement, ast.CreateTable) and statement.query is not None
     block.statement.refuses_ddl = not (has_query or isinstance(statement, _RUN_QUERIES))
-    steps = (_run_strictly if client.gateway.profile.is_strict else run_statement)(environment, statement)
+    steps = (_run_strictly if client.gateway.options.profile.is_strict else run_statement)(environment, statement)
     try:
         while True:
             pause = next(steps)

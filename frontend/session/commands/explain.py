@@ -70,9 +70,9 @@ def _explain(
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
     started, reading = perf_counter(), client.meter.reading()
     if options.generic_plan:
-        planned = client.gateway.plan_node(client.context, statement, arguments.types, runs=options.analyze)
+        planned = client.gateway.planner.plan_node(client.context, statement, arguments.types, runs=options.analyze)
     else:
-        planned = client.gateway.plan_inner(client.context, statement, arguments, runs=options.analyze)
+        planned = client.gateway.planner.plan_inner(client.context, statement, arguments, runs=options.analyze)
     planning = perf_counter() - started
     planned.check_privileges()
     compiled = planned.compiled

@@ -77,8 +77,8 @@ def plan(
     bound, refusal = found
 
     def run(state: ExecutionState) -> Iterator[Any]:
-        node = gateway.parse(statement.sql)[0].statement
-        planned = gateway.plan_node(context, node, bound.parameters)
+        node = gateway.planner.parse(statement.sql)[0].statement
+        planned = gateway.planner.plan_node(context, node, bound.parameters)
         require_same_columns(bound.columns, planned.columns)
         transaction = block.current()
         if planned.writes or not transaction.is_read_committed:  # as in `Runner.transaction_for`

@@ -115,7 +115,7 @@ class SessionRoutines:
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client, self._command = client, command
-        self._block, self._runner, self._bodies = client.block, client.runner, client.gateway.bodies
+        self._block, self._runner, self._bodies = client.block, client.runner, client.gateway.planner.bodies
         self.context, self.tasks = client.context, client.tasks
         self.scope = client.context.scope
         self.depth = 0
@@ -342,9 +342,9 @@ class SessionRoutines:
 
         def evaluate() -> Record:
             gateway, query = self._client.gateway, ast.query_of_call(node)
-            planned = gateway.plan(self.context, query, repr(node), arguments.types)
+            planned = gateway.planner.plan(self.context, query, repr(node), arguments.types)
             if len(planned.parameters) > len(arguments.values):
-                gateway.plan_inner(self.context, query, arguments)  # It raises the error.
+                gateway.planner.plan_inner(self.context, query, arguments)  # It raises the error.
             row: Record = self._rows_of(planned, self._runner.start(planned, arguments.values), 1)[0][0][0]
             return row
 
@@ -427,7 +427,7 @@ class SessionRoutines:
     # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def parse(self, text: str) -> list[Parsed]:
-        return self._client.gateway.parse(text)
+        return self._client.gateway.planner.parse(text)
 
     def _as_statement(self, attempt: Callable[[], Value]) -> Value:
         """Call `attempt`. At the top, call it again after each conflict, and nest the routines that it calls."""
@@ -455,7 +455,7 @@ class SessionRoutines:
 
     def _begin_statement(self) -> None:
         """Under READ COMMITTED, make the routine's next statement see every commit that has been acknowledged."""
-        if self.context.gateway.reads.waits and self._block.takes_snapshot:
+        if self.context.gateway.backend.reads.waits and self._block.takes_snapshot:
             self.context.catch_up()
         if not self._is_top:  # At the top, `Runner.execute` advances the snapshot.
             self._block.advance_nested(self.depth)
@@ -489,7 +489,7 @@ class SessionRoutines:
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
         variables = query.binder_variables(values)
-        planned = self._client.gateway.plan_inner(self.context, query.node, Arguments(values, (), variables))
+        planned = self._client.gateway.planner.plan_inner(self.context, query.node, Arguments(values, (), variables))
         found = planned, _record_class(planned.columns) if planned.returns_rows else None
         if ENABLED.plan_cache and not planned.bound.depends_on_bind_time:
             query.keep(key, found)
@@ -525,7 +525,7 @@ class SessionRoutines:
             raise SqlError("0A000", f"{name} is not allowed in a non-volatile function")
         self.tick()  # A command may spend nearly all its time where the watchdog cannot preempt it.
         if isinstance(node, ast.Do):
-            if client.gateway.profile.is_strict:
+            if client.gateway.options.profile.is_strict:
                 check_syntax(node)
             self._do(node)
             return Result([], 0, None)

@@ -53,7 +53,9 @@ def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") ->
         if block.state.in_block or block.transaction is not None:
             return None
         modes = node.modes
-        if modes is not None and (modes.as_of is not None or (modes.isolation and client.gateway.profile.is_strict)):
+        if modes is not None and (
+            modes.as_of is not None or (modes.isolation and client.gateway.options.profile.is_strict)
+        ):
             return None
         block.begin([] if modes is None else mode_settings(modes))
         client.limits.idle()

@@ -100,11 +100,11 @@ class Session(Client):
 
     def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
         super().__init__(connection, gateway, login)
-        self.reads = gateway.reads
+        self.reads = gateway.backend.reads
         self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
         self._prepared = self.statements.by_name
         settings = self.settings
-        settings.live.update(gateway.facts)
+        settings.live.update({name: partial(str, value) for name, value in gateway.options.facts.items()})
         settings.live["lc_collate"] = lambda: self.context.catalog.database.locale.collate
         settings.live["lc_ctype"] = lambda: self.context.catalog.database.locale.ctype
         settings.live["boreal.read_path"] = lambda: self.reads.path
@@ -113,7 +113,7 @@ class Session(Client):
         self.context.system = SessionInformation(self)
         self.context.routines = SessionRoutines(self, dispatch.run)
         initial_settings.apply(self.context, connection.startup)
-        if gateway.profile.is_strict:
+        if gateway.options.profile.is_strict:
             strict.restrict(self)
         self.block.modes.load_defaults()
         self.block.modes.reset()
@@ -128,7 +128,7 @@ class Session(Client):
         self._reported_version = settings.version
         for name, value in self._reported.items():
             connection.send(messages.parameter_status(name, value))
-        gateway.sessions.add(self)
+        gateway.sessions.open.add(self)
         self._set_account()
         self.block.counts.sessions += 1
 
@@ -364,7 +364,7 @@ class Session(Client):
             assert planned is not None
             return planned, parameters
         sql = self.current_sql
-        return self.gateway.plan_text(self.context, self.gateway.parse(sql)[0], sql)
+        return self.gateway.planner.plan_text(self.context, self.gateway.planner.parse(sql)[0], sql)
 
     def _run_and_reply(self, run: Repeat, commits: bool, missed: Pending | None) -> Generator[Signal, None, None]:
         """Run a statement in a task, and send its reply once any commit that it implies has succeeded.
@@ -398,9 +398,9 @@ class Session(Client):
             self.state_changed_us = postgres_now()
             self.tasks.start(simple_query.run_large(self, sql))
             return
-        gateway, meter, began = self.gateway, self.meter, perf_counter()
+        planner, meter, began = self.gateway.planner, self.meter, perf_counter()
         key, literals = fingerprint(sql) if len(sql) > _CONTROL_CHARACTERS_MAX else ("", None)
-        if literals is not None and (lifted := gateway.cached_lifted(self.context, key, literals)) is not None:
+        if literals is not None and (lifted := planner.cached_lifted(self.context, key, literals)) is not None:
             planned = lifted.planned
             if (
                 planned.compiled.inline
@@ -420,7 +420,7 @@ class Session(Client):
             self.tasks.start(simple_query.run_planned(self, sql))
             return
         meter.seconds += perf_counter() - began
-        if (node := gateway.cached_control(sql)) is not None:
+        if (node := planner.cached_control(sql)) is not None:
             reply = transactions.run_fast_path(self, node)
             if reply is not None:
                 if reply:
@@ -436,7 +436,7 @@ class Session(Client):
         self.context.begin_statement(in_block)
         if lifted.converters is not None:
             try:
-                literals = self.gateway.literal_values(self.context, lifted, sql, literals)
+                literals = self.gateway.planner.literal_values(self.context, lifted, sql, literals)
             except MustRetry:
                 return False
         formats = planned.text_formats
@@ -470,9 +470,9 @@ class Session(Client):
         if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
         elif (
-            self.gateway.is_planned(self.context, sql, parameter_types)
-            or self.gateway.cached_control(sql)
-            or self.gateway.cached_lists(self.context, sql, parameter_types)
+            self.gateway.planner.is_planned(self.context, sql, parameter_types)
+            or self.gateway.planner.cached_control(sql)
+            or self.gateway.planner.cached_lists(self.context, sql, parameter_types)
         ):
             self._parse(name, sql, parameter_types)
         else:
@@ -910,7 +910,7 @@ class Session(Client):
 
         DSQL ignores the request. It has no budgets, so the wait for one can be canceled under every profile.
         """
-        if not self.gateway.profile.is_strict or self.throttle.is_waiting:
+        if not self.gateway.options.profile.is_strict or self.throttle.is_waiting:
             self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
 
     def pause_writing(self) -> None:
@@ -931,7 +931,7 @@ class Session(Client):
         self.portals.close_all()
         self._prepared.clear()
         self.block.abandon()
-        self.gateway.sessions.discard(self)
+        self.gateway.sessions.open.discard(self)
         self.gateway.usage.close(self.meter)
 
 

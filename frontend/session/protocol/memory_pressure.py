@@ -44,7 +44,8 @@ def end_largest(gateway: Gateway, excess_bytes: int, worker_bytes: Mapping[int, 
     clients = [client for client in clients_of(gateway) if not _is_committing(client)]
     holders = [_session(client) for client in clients]
     holders += [
-        _Holder(each.held_bytes, "HTTP connection", None, each.terminate) for each in gateway.http_connections()
+        _Holder(each.held_bytes, "HTTP connection", None, each.terminate)
+        for each in gateway.sessions.http_connections()
     ]
     holders += [_statement(client, in_workers[client.tasks]) for client in clients if client.tasks in in_workers]
     holders = sorted((each for each in holders if each[0] >= VICTIM_BYTES_MIN), key=lambda each: -each[0])
@@ -92,6 +93,6 @@ def _held_bytes(client: Client) -> int:
         size += sum(map(size_of, portal.parameters)) + (portal.state.kept_bytes if portal.state is not None else 0)
     size += sum(text_bytes(statement.sql) for statement in client.statements.by_name.values())
     if (transaction := client.block.transaction) is not None:
-        size += min(transaction.buffer.bytes, client.gateway.transaction_bytes_max)
+        size += min(transaction.buffer.bytes, client.gateway.options.transaction_bytes_max)
         size += _WRITE_BYTES * len(in_memory(transaction.buffer.writes))
     return size

@@ -59,7 +59,7 @@ class ReplicationSession(Session):
         record = gateway.view.catalogs.first.objects[login.role]
         assert isinstance(record, Role)  # the role has just logged in
         require_replication(record, is_superuser(gateway.view.catalogs.first, login.role))
-        if gateway.stream is None:
+        if gateway.backend.stream is None:
             raise SqlError("0A000", "change streaming is not available on this node", severity="FATAL")
         super().__init__(connection, gateway, login)
 
@@ -91,7 +91,7 @@ class ReplicationSession(Session):
     def _only_shows(self, sql: str) -> bool:
         if len(sql) > TEXT_HERE_MAX:  # The parser would block the node.
             return False
-        return all(isinstance(each.statement, ast.Show) for each in self.gateway.parse(sql))
+        return all(isinstance(each.statement, ast.Show) for each in self.gateway.planner.parse(sql))
 
     def _run(self, sql: str) -> Steps[None]:
         if self.block.state is FAILED:
@@ -122,7 +122,12 @@ class ReplicationSession(Session):
     def _identify(self) -> Steps[None]:
         database = self.connection.startup.database if self.connection.startup.replication == "database" else None
         end = yield from self.slots.end()
-        row = (str(self.gateway.system_identifier), self.gateway.timelines.number, format_lsn(end), database)
+        row = (
+            str(self.gateway.options.system_identifier),
+            self.gateway.backend.timelines.number,
+            format_lsn(end),
+            database,
+        )
         names = ("systemid", "timeline", "xlogpos", "dbname")
         self._answer_row(names, (oids.TEXT, oids.INT8, oids.TEXT, oids.TEXT), row, "IDENTIFY_SYSTEM")
 
@@ -169,7 +174,7 @@ class ReplicationSession(Session):
             raise SqlError("25001", "START_REPLICATION cannot run inside a transaction block")
         self.gateway.slots.require_free(self.gateway.slots.require(command.name), self.slots.process_id)
         output = output_of(command.options, command.name)
-        start_lsn, timelines = self.slots.on_timeline(command.lsn), self.gateway.timelines
+        start_lsn, timelines = self.slots.on_timeline(command.lsn), self.gateway.backend.timelines
         # PostgreSQL waits for a future LSN. After a restore it more likely comes from another restore of the backup.
         if timelines.branches and start_lsn > (yield from self.slots.end()):
             raise other_timeline(command.lsn, timelines)

@@ -31,7 +31,7 @@ def open_session(gateway: Gateway, connection: Connection) -> session_contract.S
     except SqlError as error:
         note_login(startup, error)
         raise
-    if gateway.draining:
+    if gateway.sessions.draining:
         raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
     opened = ReplicationSession if startup.replication else Session
     if not identity.has_regional_limit(gateway, login):

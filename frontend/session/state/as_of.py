@@ -77,7 +77,7 @@ def begin(
         SqlError: 25001 if the transaction already has a different snapshot; 55000 if events could still commit at the
             timestamp after `WAIT_SECONDS_MAX`; any error of `resolve_target` or `_snapshot`.
     """
-    if context.gateway.profile.is_strict:
+    if context.gateway.options.profile.is_strict:
         check_syntax(clause)
     if context.block.transaction is not None and context.block.modes.as_of is None:
         raise _has_snapshot()
@@ -89,7 +89,7 @@ def begin(
         waited = 0.0
         while not _closed(context, wanted):
             if not waited and context.gateway.view.store.is_remote:
-                context.gateway.reads.barrier(lambda _: None)  # its reply advances the closed timestamp
+                context.gateway.backend.reads.barrier(lambda _: None)  # its reply advances the closed timestamp
             if waited >= WAIT_SECONDS_MAX:
                 raise SqlError("55000", "transactions may still commit at or before the AS OF timestamp")
             yield Sleep(_WAIT_SECONDS)
@@ -105,7 +105,7 @@ def begin_at_position(context: SessionContext, position: int) -> Generator[Signa
     """
     clause = ast.AsOf(kind="position", argument=ast.Constant(kind="integer", value=str(position)))
     wanted = context.catalog.database_oid, position
-    if any(wanted in session.block.exported for session in context.gateway.sessions):
+    if any(wanted in session.block.exported for session in context.gateway.sessions.open):
         enter(context, _snapshot(context, clause, position), is_historical=False)
     else:
         yield from begin(context, clause)
@@ -168,7 +168,7 @@ def is_unresolved(context: SessionContext, clause: ast.AsOf) -> bool:
     if parameter_numbers(clause):
         return True
     gateway = context.gateway
-    on_its_way = clause.kind == "position" and gateway.reads.waits
+    on_its_way = clause.kind == "position" and gateway.backend.reads.waits
     return on_its_way and resolve_target(context, clause, {}, {}) > gateway.view.frontier.position
 
 
@@ -178,7 +178,7 @@ def _wait_for_position(context: SessionContext, position: int) -> Generator[Sign
     The wait is as long as that of a strong read. A node that cannot reach the others continues with the events that it
     has.
     """
-    reads = context.gateway.reads
+    reads = context.gateway.backend.reads
     if position > context.gateway.view.frontier.position and reads.waits:
         answers: list[SqlError | None] = []
         reads.barrier(answers.append)
@@ -209,7 +209,7 @@ def _closed(context: SessionContext, wanted_us: int) -> bool:
     """Check whether no new event can appear with a commit timestamp at or before `wanted_us`."""
     if wanted_us <= context.gateway.view.snapshot:
         return True
-    closed_us = context.gateway.history.closed_us()
+    closed_us = context.gateway.backend.history.closed_us()
     return closed_us is None or wanted_us <= closed_us
 
 
@@ -217,7 +217,7 @@ def _commit_ts(context: SessionContext, position: int) -> int | None:
     """Return `History.commit_ts`. A forked worker asks the node, which may have to ask a journal member."""
     worker_side = context.gateway.workers.worker_side
     if worker_side is None:
-        return context.gateway.history.commit_ts(position)
+        return context.gateway.backend.history.commit_ts(position)
     found: int | None = worker_side.ask("system", "commit_ts", position)
     return found
 
@@ -349,7 +349,7 @@ def parameter_types(context: SessionContext, clause: ast.AsOf, declared: Sequenc
     if not numbers:
         return {}
     query, types = _query(clause, numbers, {n: oid for n, oid in enumerate(declared, 1) if oid})
-    return dict(zip(numbers, context.gateway.plan_node(context, query, types).parameters, strict=True))
+    return dict(zip(numbers, context.gateway.planner.plan_node(context, query, types).parameters, strict=True))
 
 
 def _query(clause: ast.AsOf, numbers: Sequence[int], types: Mapping[int, int]) -> tuple[ast.Select, list[int]]:
@@ -377,11 +377,11 @@ def _argument(
     if isinstance(argument, ast.Parameter) and types[numbers[0]] not in _CONVERTED:
         return parameters[numbers[0]], types[numbers[0]]
     query, declared = _query(clause, numbers, types)
-    planned = context.gateway.plan_node(context, query, declared)
+    planned = context.gateway.planner.plan_node(context, query, declared)
     if planned.columns[0].type in _CONVERTED:
         target = query.targets[0]
         target.expression = ast.Cast(target.expression, ast.TypeName(["pg_catalog", "timestamptz"]))
-        planned = context.gateway.plan_node(context, query, declared)
+        planned = context.gateway.planner.plan_node(context, query, declared)
     for node in walk(planned.bound.plan):
         if isinstance(node, SUBQUERIES):
             raise SqlError("0A000", "cannot use subquery in AS OF", position=clause.position or None)
@@ -399,7 +399,7 @@ def standalone_execution(context: SessionContext, parameters: Sequence[Any]) -> 
     Use it for expressions that must be evaluated before the transaction's snapshot is chosen.
     """
     gateway = context.gateway
-    reader = Transaction(gateway.view.store, gateway.view.snapshot, gateway.next_transaction_id, read_only=True)
+    reader = Transaction(gateway.view.store, gateway.view.snapshot, gateway.backend.next_transaction_id, read_only=True)
     return ExecutionState(reader, parameters, context)
 
 

@@ -77,8 +77,8 @@ class Client:
         self.context = SessionContext(
             connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), login.role
         )
-        free_bytes_min = gateway.overflow.free_bytes_min if gateway.overflow is not None else 0
-        files = TemporaryFiles(gateway.temporary_directory, self.block.counts, free_bytes_min)
+        free_bytes_min = gateway.options.overflow.free_bytes_min if gateway.options.overflow is not None else 0
+        files = TemporaryFiles(gateway.options.temporary_directory, self.block.counts, free_bytes_min)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
@@ -126,4 +126,4 @@ class Client:
 
 def clients_of(gateway: Gateway) -> set[Client]:
     """Return all sessions of this node."""
-    return cast("set[Client]", gateway.sessions)
+    return cast("set[Client]", gateway.sessions.open)

@@ -121,7 +121,7 @@ class SessionCommit:
         if must_confirm:
             self._propose_when_confirmed(transaction)
         else:
-            self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
+            self._gateway.committer.propose(transaction, self._provenance, self._metadata, self._decided)
         return False
 
     def _take_temporary(self, transaction: Transaction) -> None:
@@ -159,7 +159,7 @@ class SessionCommit:
             try:
                 for _ in steps:
                     return  # until the lock manager answers
-                self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
+                self._gateway.committer.propose(transaction, self._provenance, self._metadata, self._decided)
             except LockConflict as busy:
                 self._decided(_verdict_of(busy))
             except SqlError as error:
@@ -184,7 +184,7 @@ class SessionCommit:
         done = self._done
         assert done is not None
         if verdict.outcome == 0:
-            self._gateway.commits.observe(monotonic() - self._proposed_at)
+            self._gateway.committer.commits.observe(monotonic() - self._proposed_at)
             if block.temporary is not None:
                 self._apply_temporary_rows()
                 return
@@ -218,7 +218,7 @@ class SessionCommit:
             conflict = Conflict(
                 *seen, catalog.database_oid, relation, lost, isolation, txid, self._provenance, verdict.winner
             )
-            gateway.conflicts.note(conflict, verdict.key)
+            gateway.committer.conflicts.note(conflict, verdict.key)
         return verdict_error(verdict, catalog, lost, block.session.context, txid)
 
     def abandon(self) -> None:

@@ -173,7 +173,7 @@ class SessionContext:
             SqlError: 57P03 if this node cannot confirm that it has all commits.
             MustRetry: The caller is not running as a task.
         """
-        reads, connection = self.gateway.reads, self.connection
+        reads, connection = self.gateway.backend.reads, self.connection
         if not reads.waits or connection.loop.time() < connection.fresh_until:
             return
         if not waiting.can_wait():
@@ -315,7 +315,7 @@ class SessionContext:
     def provenance(self) -> Provenance:
         """Return the node ID, session role name and application name to record with a commit."""
         return (
-            self.gateway.node_id,
+            self.gateway.backend.node_id,
             self.role_name(self.session_role_oid) or "",
             self.settings.get("application_name") or "",
         )
@@ -346,7 +346,7 @@ class SessionContext:
         if key != self._scope_key:
             self._scope_key = None  # planning can be interrupted between any two instructions
             self.check_undone_oids()
-            self._scope, self.plan_scope = self.gateway.scopes(
+            self._scope, self.plan_scope = self.gateway.planner.scopes(
                 catalog,
                 authority.version,
                 role,

@@ -116,7 +116,7 @@ def check_in_region(
         else:
             done(None)
 
-    gateway.connection_limits.count(session, counted, with_streams=is_stream)
+    gateway.sessions.connection_limits.count(session, counted, with_streams=is_stream)
 
 
 def _catalog_of(catalogs: Catalogs, name: str) -> Catalog:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
 from frontend.gateway.bulk_values import find_values, parameter_rows, plan_prepared
-from frontend.gateway.node_state import PARSED_TEXT_MAX
 from frontend.gateway.parameter_lists import plan_lists
 from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, PlannedStatement, text_bytes
+from frontend.gateway.plan_service import PARSED_TEXT_MAX
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
@@ -104,10 +104,10 @@ class Statements:
         by_name: Statements by name; "" is the unnamed statement.
     """
 
-    __slots__ = ("_block", "_context", "_decoders", "_gateway", "by_name")
+    __slots__ = ("_block", "_context", "_decoders", "_planner", "by_name")
 
     def __init__(self, gateway: Gateway, block: TransactionBlock, context: SessionContext) -> None:
-        self._gateway = gateway
+        self._planner = gateway.planner
         self._block = block
         self._context = context
         self._decoders: BoundedCache[Hashable, list[Callable[[bytes], Any]]] = BoundedCache(
@@ -144,14 +144,14 @@ class Statements:
                 self.by_name[name] = statement
                 return statement
         text = without_comments(sql)
-        if text is not sql and not self._gateway.is_planned(self._context, text, parameter_types):
+        if text is not sql and not self._planner.is_planned(self._context, text, parameter_types):
             text = sql  # Planning may report a position.
-        parsed = self._gateway.parse(text)
+        parsed = self._planner.parse(text)
         if len(parsed) > 1:
             raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
         node = parsed[0].statement if parsed else None
         for oid in parameter_types:
-            if oid and not self._gateway.is_type(self._context, oid):
+            if oid and not self._planner.is_type(self._context, oid):
                 raise SqlError("XX000", f"cache lookup failed for type {oid}")
         statement = PreparedStatement(name, sql, node, parameter_types, 0 if not name else postgres_now(), False)
         if node is not None and self._block.state is FAILED and not ast.is_transaction_exit(node):
@@ -167,16 +167,16 @@ class Statements:
             return None
         statement = PreparedStatement(name, sql, _TEMPLATE, parameter_types, 0 if not name else postgres_now(), False)
         statement.validity = self._context.scope()  # read first, because the schema may change meanwhile
-        if (cached := self._gateway.cached_lists(self._context, sql, parameter_types)) is not None:
+        if (cached := self._planner.cached_lists(self._context, sql, parameter_types)) is not None:
             statement.planned, (statement.lists, _, statement.parameters) = cached
             return statement
         values = find_values(sql) if len(sql) > PARSED_TEXT_MAX else None
         lists = find_lists(sql) if values is None else None
         if values is None and lists is None:
             return None
-        if not all(self._gateway.is_type(self._context, oid) for oid in {*parameter_types} - {0}):
+        if not all(self._planner.is_type(self._context, oid) for oid in {*parameter_types} - {0}):
             return None
-        if lists is not None and self._gateway.is_planned(self._context, sql, parameter_types):
+        if lists is not None and self._planner.is_planned(self._context, sql, parameter_types):
             return None  # The template has failed before.
         statement.values, statement.lists = values, lists
         return statement if self._plan_template(statement) else None
@@ -185,11 +185,11 @@ class Statements:
         validity, types = self._context.scope(), statement.parameters or statement.declared
         prepared: tuple[PlannedStatement, tuple[int, ...]] | None = None
         if statement.values is not None:
-            prepared = plan_prepared(self._gateway, self._context, statement.values, types)
-        elif statement.lists and (found := plan_lists(self._gateway, self._context, statement.lists, types)):
+            prepared = plan_prepared(self._planner, self._context, statement.values, types)
+        elif statement.lists and (found := plan_lists(self._planner, self._context, statement.lists, types)):
             prepared = found[0], found[1].parameters
             if len(statement.sql) <= PARSED_TEXT_MAX:
-                self._gateway.prepared_lists.put((statement.sql, types, validity), found[1], text_bytes(statement.sql))
+                self._planner.prepared_lists.put((statement.sql, types, validity), found[1], text_bytes(statement.sql))
         if prepared is None:
             return False
         if statement.planned is not None:
@@ -233,19 +233,19 @@ class Statements:
         if statement.node is _TEMPLATE:
             if self._plan_template(statement):
                 return statement.planned
-            self._gateway.plan_node(
-                self._context, self._gateway.parse(statement.sql)[0].statement, statement.parameters
+            self._planner.plan_node(
+                self._context, self._planner.parse(statement.sql)[0].statement, statement.parameters
             )
             raise SqlError("0A000", "cached plan must not change result type", routine=_REVALIDATION)
         node = statement.node
         if node is LONG or statement.lacks_comments:
-            node = self._gateway.parse(statement.sql)[0].statement
+            node = self._planner.parse(statement.sql)[0].statement
         if isinstance(node, ast.AsOfQuery):
             return self._plan_as_of(statement, node)
         if isinstance(node, PLANNABLE):
             before = statement.planned
             types = statement.parameters or statement.declared
-            planned = self._gateway.plan(self._context, node, statement.sql, types)
+            planned = self._planner.plan(self._context, node, statement.sql, types)
             if before is not None:
                 require_same_columns(before.columns, planned.columns)
             statement.planned = planned
@@ -268,9 +268,9 @@ class Statements:
         types = statement.parameters or statement.declared  # A portal may already hold values of these types.
         if isinstance(query, ast.AsOfQuery):
             with as_of.planning_at(self._context, query.as_of):
-                return self._gateway.plan_node(self._context, query.query, types, runs=False).parameters
+                return self._planner.plan_node(self._context, query.query, types, runs=False).parameters
         if isinstance(query, PLANNABLE):
-            return self._gateway.plan_node(self._context, query, types, runs=False).parameters
+            return self._planner.plan_node(self._context, query, types, runs=False).parameters
         return statement.declared
 
     def _plan_as_of(self, statement: PreparedStatement, node: ast.AsOfQuery) -> PlannedStatement:
@@ -284,7 +284,7 @@ class Statements:
             types[number - 1] = oid
         with as_of.planning_at(self._context, node.as_of):
             validity = self._context.scope()  # read first, because the schema may change during planning
-            planned = self._gateway.plan(self._context, node.query, statement.sql, types)
+            planned = self._planner.plan(self._context, node.query, statement.sql, types)
         if statement.described_columns is not None and statement.described_columns != [
             (c.type, c.name) for c in planned.columns
         ]:

@@ -53,7 +53,7 @@ class SessionSlots:
     @property
     def tail(self) -> JournalTailer:
         """Return this node's journal tail reader. Raise 0A000 if the node has none."""
-        tail = self.gateway.stream
+        tail = self.gateway.backend.stream
         if tail is None:
             raise SqlError("0A000", "change streaming is not available on this node")
         return tail
@@ -73,9 +73,9 @@ class SessionSlots:
 
         Raise 55000 if the LSN lies in history that the restore discarded.
         """
-        translated = self.gateway.timelines.translate(lsn)
+        translated = self.gateway.backend.timelines.translate(lsn)
         if translated is None:
-            raise other_timeline(lsn, self.gateway.timelines)
+            raise other_timeline(lsn, self.gateway.backend.timelines)
         return translated
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -144,7 +144,7 @@ class SessionSlots:
         point = point_now(self.tail)
         if start is not None:
             point = point._replace(lsn=start)
-        holder = (self.gateway.node_id, self.process_id) if temporary else (0, 0)
+        holder = (self.gateway.backend.node_id, self.process_id) if temporary else (0, 0)
         role = self.context.session_role_oid
         slot = Slot(
             name, PLUGIN, point.lsn, role, point.snapshot, *holder, is_temporary=temporary, database=self.database

@@ -81,8 +81,8 @@ class TransactionBlock:
         self._settings = settings
         self._requester = requester
         self.meter = meter
-        self.newest = gateway.view.current_catalog(requester.database)
-        self.counts = gateway.counts_of(requester.database)
+        self.newest = gateway.view.history.current_catalog(requester.database)
+        self.counts = gateway.sessions.counts_of(requester.database)
         self.state = IDLE
         self.transaction: Transaction | None = None
         self.snapshot_catalog = self.newest.catalog
@@ -107,7 +107,7 @@ class TransactionBlock:
     def read_from(self, store: Store) -> None:
         """Set the store that future transactions read from."""
         self._reader = Transaction(
-            store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True, meter=self.meter
+            store, self._view.snapshot, self._gateway.backend.next_transaction_id, read_only=True, meter=self.meter
         )
 
     @property
@@ -166,19 +166,19 @@ class TransactionBlock:
         transaction = self.transaction
         if transaction is None:
             modes, gateway = self.modes, self._gateway
-            transaction = (StrictTransaction if gateway.profile.is_strict else Transaction)(
+            transaction = (StrictTransaction if gateway.options.profile.is_strict else Transaction)(
                 self._reader.store,
                 self._view.snapshot,  # recent enough: any read barrier that was needed has already run
-                gateway.next_transaction_id,
+                gateway.backend.next_transaction_id,
                 serializable=modes.serializable,
                 read_only=modes.read_only,
                 is_read_committed=modes.read_committed,
                 lock_manager=gateway.row_locks
                 if gateway.region.coordinator is None
                 else gateway.region_locks.table_for(self._requester),
-                bytes_max=gateway.transaction_bytes_max,
-                overflow=gateway.overflow,
-                several_ids=gateway.several_ids,
+                bytes_max=gateway.options.transaction_bytes_max,
+                overflow=gateway.options.overflow,
+                several_ids=gateway.backend.several_ids,
                 meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
@@ -303,7 +303,7 @@ class TransactionBlock:
             transaction.buffer.writes or transaction.buffer.locks or transaction.assigned_id or transaction.table_locks
         ):
             return None
-        return self._gateway.journal.predict_conflict(
+        return self._gateway.backend.journal.predict_conflict(
             transaction.assigned_id,
             self.suspended[0][1] if self.suspended else transaction.snapshot,
             transaction.buffer.writes,
@@ -341,7 +341,7 @@ class TransactionBlock:
             SqlError: 3D000 if the database did not exist at that snapshot.
         """
         assert self.transaction is None
-        past = self._view.catalogs_at(snapshot).of(self.newest.catalog.database_oid)
+        past = self._view.history.catalogs_at(snapshot).of(self.newest.catalog.database_oid)
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
         self.is_historical, self.is_used = is_historical, True
@@ -349,10 +349,10 @@ class TransactionBlock:
         self.transaction = PastTransaction(
             self._reader.store,
             snapshot,
-            self._gateway.next_transaction_id,
+            self._gateway.backend.next_transaction_id,
             read_only=True,  # temporary tables remain writable
-            bytes_max=self._gateway.transaction_bytes_max,
-            overflow=self._gateway.overflow,
+            bytes_max=self._gateway.options.transaction_bytes_max,
+            overflow=self._gateway.options.overflow,
             meter=self.meter,
         )
 
@@ -360,7 +360,9 @@ class TransactionBlock:
         """Return the transaction's catalog draft, which DDL modifies. Create it on first use."""
         if self.draft is None:
             transaction, gateway = self.current(), self._gateway
-            self.draft = CatalogDraft(self.snapshot_catalog, transaction, gateway.identifiers, gateway.node_formats)
+            self.draft = CatalogDraft(
+                self.snapshot_catalog, transaction, gateway.identifiers, gateway.backend.node_formats
+            )
         return self.draft
 
     def restore_draft(self, mark: DraftMark | None) -> None:

@@ -267,7 +267,7 @@ class WalSender:
             if now - self._progress_at >= PROGRESS_SECONDS:
                 self._progress_at = now
                 self._check_slot()
-            if self._gateway.draining:
+            if self._gateway.sessions.draining:
                 self._drains_since = self._drains_since or now
                 if self.is_at_end or now - self._drains_since > DRAIN_SECONDS_MAX:
                     raise messages.admin_shutdown()
@@ -312,7 +312,7 @@ class WalSender:
         slot = self._slots.find(name)
         if slot is not None and slot.lost:
             raise lost(slot)
-        if slot is None or (slot.node, slot.pid) != (self._gateway.node_id, self._process):
+        if slot is None or (slot.node, slot.pid) != (self._gateway.backend.node_id, self._process):
             raise SqlError("57P01", f'replication slot "{name}" is used by another connection now', severity="FATAL")
         if self._has_skipped and self.is_at_end and self.flushed_lsn < self._last_change_lsn <= self.written_lsn:
             # The client has received keepalives past unpublished changes but has not confirmed them. Debezium and

@@ -90,17 +90,17 @@ class RegionActivity:
 def _signal_here(gateway: Gateway, request: _SignalRequest) -> int:
     process_id = request.process_id
     client = next((each for each in clients_of(gateway) if each.connection.startup.process_id == process_id), None)
-    stream = gateway.http_streams.get(process_id)
+    stream = gateway.sessions.http_streams.get(process_id)
     if client is not None:
         role = client.login.role
     elif stream is not None:
         role = stream.reader.role
     else:
-        return NO_SESSION if process_id >> NODE_SHIFT == gateway.node_id else _ANOTHER_NODE
+        return NO_SESSION if process_id >> NODE_SHIFT == gateway.backend.node_id else _ANOTHER_NODE
     if request.name is not None:
         if role != request.role:
             return NO_SESSION  # the process ID was reused after the privilege check
-        target = gateway.http_streams[process_id] if client is None else client.connection
+        target = gateway.sessions.http_streams[process_id] if client is None else client.connection
         if request.name == "cancel":
             target.cancel()
         else:
@@ -111,8 +111,8 @@ def _signal_here(gateway: Gateway, request: _SignalRequest) -> int:
 def _node_activity(gateway: Gateway, asking: Client | None = None) -> NodeActivity:
     rows = {client: session_row(client, is_asking=client is asking) for client in clients_of(gateway)}
     senders = [_sender_row(client, row) for client, row in rows.items() if row.is_sender]
-    streams = [stream.row() for stream in gateway.http_streams.values()]
-    return NodeActivity(gateway.node_id, gateway.region.name, list(rows.values()), senders, streams)
+    streams = [stream.row() for stream in gateway.sessions.http_streams.values()]
+    return NodeActivity(gateway.backend.node_id, gateway.region.name, list(rows.values()), senders, streams)
 
 
 def _shortened(node: NodeActivity) -> NodeActivity:

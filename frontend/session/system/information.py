@@ -119,12 +119,12 @@ class SessionInformation:
         if (worker_side := self._client.replies.worker_side) is not None:
             answer: str = worker_side.ask("wait", "transaction_status", txid)
             return answer
-        for session in gateway.sessions:
+        for session in gateway.sessions.open:
             transaction = session.block.transaction
             if transaction is not None and transaction.assigned_id == txid and not transaction.proposed:
                 return "in progress"
         answers: list[str] = []
-        gateway.journal.resolve(txid, answers.append)
+        gateway.backend.journal.resolve(txid, answers.append)
         waited = 0.0
         while not answers:
             if waited > STATUS_SECONDS_MAX:
@@ -140,7 +140,7 @@ class SessionInformation:
             return control
         log = self._written_log()
         return JournalControlData(
-            self._client.gateway.system_identifier,
+            self._client.gateway.options.system_identifier,
             log.lsn,
             log.commit_ts + UNIX_EPOCH_MICROSECONDS,
             log.timelines.number,
@@ -161,11 +161,11 @@ class SessionInformation:
         gateway = self._client.gateway
         if not gateway.view.frontier.position:
             return None
-        return max(gateway.view.horizon, gateway.history.commit_ts(1) or 0) + UNIX_EPOCH_MICROSECONDS
+        return max(gateway.view.horizon, gateway.backend.history.commit_ts(1) or 0) + UNIX_EPOCH_MICROSECONDS
 
     def commit_ts(self, position: int) -> int | None:
         """Return `History.commit_ts` for a forked worker."""
-        return self._client.gateway.history.commit_ts(position)
+        return self._client.gateway.backend.history.commit_ts(position)
 
     def changes(
         self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
@@ -196,7 +196,9 @@ class SessionInformation:
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Return the rows of sys.conflicts, in batches."""
-        return conflict_rows(list(self._client.gateway.conflicts.latest), self._client.context, self.author_of)
+        return conflict_rows(
+            list(self._client.gateway.committer.conflicts.latest), self._client.context, self.author_of
+        )
 
     def author_of(self, txid: int, after: int, through: int) -> Generator[float, None, Provenance | None]:
         """Return the provenance of a transaction committed between two commit timestamps, or None."""
@@ -291,9 +293,9 @@ class SessionInformation:
         """Commit a message in a separate transaction."""
         client = self._client
         gateway = client.gateway
-        transaction = Transaction(gateway.view.store, gateway.view.snapshot, gateway.next_transaction_id)
+        transaction = Transaction(gateway.view.store, gateway.view.snapshot, gateway.backend.next_transaction_id)
         emit_message(transaction, self._message(prefix, content))
-        gateway.propose(
+        gateway.committer.propose(
             transaction,
             *client.block.commit.metadata(),
             lambda verdict: done(verdict if verdict.committed else refusal(verdict)),
@@ -333,7 +335,7 @@ class SessionInformation:
         catalog = gateway.view.catalogs.of(database)
         if catalog is None:
             return DatabaseActivity()
-        counts = gateway.counts_of(database)
+        counts = gateway.sessions.counts_of(database)
         return DatabaseActivity(
             counts.committed,
             counts.rolled_back,
@@ -341,7 +343,7 @@ class SessionInformation:
             gateway.row_locks.deadlocks[database],
             counts.temporary_files,
             counts.temporary_bytes,
-            *gateway.view.row_writes_in(catalog),
+            *gateway.view.sizes.row_writes_in(catalog),
         )
 
     def locks(self) -> list[LockRow]:
@@ -415,12 +417,12 @@ class SessionInformation:
     def access_rules(self) -> Iterator[AccessRuleRow]:
         """Return the rows of pg_hba_file_rules from the current contents of the file."""
         gateway = self._client.gateway
-        return rule_rows(gateway.facts["hba_file"](), gateway.access_rules())
+        return rule_rows(gateway.options.facts["hba_file"], gateway.options.access_rules())
 
     def name_mappings(self) -> Iterator[NameMappingRow]:
         """Return the rows of pg_ident_file_mappings from the current contents of the file."""
         gateway = self._client.gateway
-        return mapping_rows(gateway.facts["ident_file"](), gateway.name_mappings())
+        return mapping_rows(gateway.options.facts["ident_file"], gateway.options.name_mappings())
 
     def activity(self) -> list[NodeActivity]:
         """Return the clients of each node of the region."""
@@ -473,7 +475,7 @@ class SessionInformation:
     @_in_node
     def fetch_ranges(self) -> Generator[float, None, Overview]:
         """Implement `ranges` in the node's main process, yielding seconds to wait."""
-        fetching = asyncio.ensure_future(self._client.gateway.fetch_ranges())
+        fetching = asyncio.ensure_future(self._client.gateway.backend.fetch_ranges())
         while not fetching.done():
             yield STATUS_WAIT_SECONDS
         overview = fetching.result()
@@ -642,7 +644,7 @@ class SessionInformation:
         """Start measuring the logical sizes of `table` and its indexes, or of all permanent tables and indexes."""
         if table is not None and table.storage >= keys.FIRST_TEMPORARY_STORAGE_ID:
             return known(self._client.gateway.temporary.sizes(table.storage))
-        return self._client.view.measure_sizes()
+        return self._client.view.sizes.measure_sizes()
 
     def estimate_bytes(self, table: Table) -> int:
         """Estimate the logical size of a table's rows, without any read."""

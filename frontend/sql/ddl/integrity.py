@@ -44,7 +44,7 @@ from storage.catalog.objects import Column, Constraint, Index, Table
 from storage.catalog.partitions import ancestors
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
-from storage.view import StorageView
+from storage.tables import Tables
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -92,7 +92,7 @@ class Integrity:
     skipped: list[str] = field(default_factory=list)
 
 
-def check_integrity(view: StorageView, scratch: Path) -> Integrity:
+def check_integrity(view: Tables, scratch: Path) -> Integrity:
     """Check every table of every database at the newest snapshot of a storage view that nothing else writes.
 
     Args:
@@ -114,7 +114,7 @@ def check_integrity(view: StorageView, scratch: Path) -> Integrity:
     return result
 
 
-def key_text(view: StorageView, key: bytes, value: bytes | None) -> str:
+def key_text(view: Tables, key: bytes, value: bytes | None) -> str:
     """Name the row or index entry that is stored under a key, for a report. `value` is any version of it."""
     functions.load()
     storage, index_id = int.from_bytes(key[:4]), int.from_bytes(key[4 : keys.PREFIX_LENGTH])
@@ -151,7 +151,7 @@ def _columns_text(table: Table, numbers: Sequence[int], row: Row, context: Conte
 
 
 class _TableCheck:
-    def __init__(self, view: StorageView, catalog: Catalog, table: Table, result: Integrity, unindexed: Rdict) -> None:
+    def __init__(self, view: Tables, catalog: Catalog, table: Table, result: Integrity, unindexed: Rdict) -> None:
         self._view = view
         self._catalog = catalog
         self._table = table
@@ -202,7 +202,7 @@ class _TableCheck:
                 for entry, suffix in self._scan(index.index_id):
                     if self._get(keys.prefix(self._table.storage, 0) + suffix) is None:
                         self._report_key(index, _STALE, entry)
-        stored_count = self._view.row_count(self._table.storage).rows
+        stored_count = self._view.sizes.row_count(self._table.storage).rows
         if stored_count != row_count:
             self._report("", f"the stored row count is {stored_count}, but there are {row_count} rows", "")
         self._result.table_count += 1

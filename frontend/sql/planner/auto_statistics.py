@@ -22,7 +22,7 @@ from frontend.sql.planner.sampling import Analysis
 from storage.encoding.messages import AUTO_STATISTICS_PREFIX
 
 if TYPE_CHECKING:
-    from storage.view import StorageView
+    from storage.tables import Tables
 
 logger = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class AutoStatistics:
         directory: Where this node's own results are saved. None keeps them only in memory.
     """
 
-    def __init__(self, view: StorageView, directory: Path | None) -> None:
+    def __init__(self, view: Tables, directory: Path | None) -> None:
         self._view = view
         self._directory = directory
         names = os.listdir(directory) if directory is not None and directory.is_dir() else []

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
     from storage.catalog.objects import Table
     from storage.local.temporary_tables import TemporaryStore
-    from storage.view import StorageView
+    from storage.tables import Tables
 
 ROWS_DEFAULT = 1000.0
 FEW_ROWS = 1000.0
@@ -93,8 +93,9 @@ class Statistics:
         version: Incremented when previously cached plans should be discarded.
     """
 
-    def __init__(self, view: StorageView, temporary: TemporaryStore, directory: Path | None = None) -> None:
+    def __init__(self, view: Tables, temporary: TemporaryStore, directory: Path | None = None) -> None:
         self._view = view
+        self._row_count = view.sizes.row_count
         self._temporary = temporary
         self.version = 0
         self._automatic = AutoStatistics(view, directory)
@@ -139,7 +140,7 @@ class Statistics:
             rows, encoded = _decode(data)
             known = data, Analysis(rows) if encoded is None else _decode_analysis(encoded)
             self._stored[storage] = known
-            self._changes_at_analysis[storage] = self._view.row_count(storage).changes
+            self._changes_at_analysis[storage] = self._row_count(storage).changes
         return known[1]
 
     def analyzed_rows(self, table: Table) -> int | None:
@@ -147,20 +148,20 @@ class Statistics:
         analysis = self.analysis(table)
         if analysis is None or is_temporary(table.oid):
             return None if analysis is None else analysis.rows
-        return self._view.row_count(table.storage).rows
+        return self._row_count(table.storage).rows
 
     def activity(self, table: Table) -> TableActivity:
         """Return a table's row count, write counters and analyze history."""
         if is_temporary(table.oid):
             return TableActivity(self._temporary.count(table.storage, 0))
         view = self._view
-        rows, changes = view.row_count(table.storage)
+        rows, changes = view.sizes.row_count(table.storage)
         self.analysis(table)  # pick up a new ANALYZE result, possibly from another node
         analyzed = view.store.get_version(statistics_key(table), view.snapshot)
         automatic = self._automatic.results(table.storage)
         return TableActivity(
             rows,
-            *view.row_writes(table.storage),
+            *view.sizes.row_writes(table.storage),
             max(changes - self._changes_at_analysis.get(table.storage, 0), 0),
             analyzed[0] if analyzed is not None and analyzed[1] else None,
             automatic[-1].finished_us if automatic else None,
@@ -173,7 +174,7 @@ class Statistics:
         It should if it has at least `ANALYZED_ROWS_MIN` rows, and either has never been analyzed or more than the
         fraction `CHANGED_SHARE` of its rows have changed since.
         """
-        rows, changes = self._view.row_count(table.storage)
+        rows, changes = self._row_count(table.storage)
         if rows < ANALYZED_ROWS_MIN:
             return False
         known = self.analysis(table)
@@ -202,7 +203,7 @@ class Statistics:
         """Return the table's row count, at least 1, and remember it for detecting stale plans."""
         if is_temporary(table.oid):
             return max(float(self._temporary.count(table.storage, 0)), 1.0)
-        rows = max(float(self._view.row_count(table.storage).rows), 1.0)
+        rows = max(float(self._row_count(table.storage).rows), 1.0)
         self._planned_rows.setdefault(table.storage, rows)
         return rows
 
@@ -226,7 +227,7 @@ class Statistics:
     def check_row_count_drift(self) -> None:
         """Invalidate cached plans if a table has grown or shrunk by more than the factor `DRIFT` since planning."""
         for storage, planned in self._planned_rows.items():
-            now = max(float(self._view.row_count(storage).rows), FEW_ROWS)
+            now = max(float(self._row_count(storage).rows), FEW_ROWS)
             before = max(planned, FEW_ROWS)
             if not before / DRIFT <= now <= before * DRIFT:
                 self._renew()

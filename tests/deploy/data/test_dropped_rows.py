@@ -10,7 +10,8 @@ from contextlib import closing
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.comparison import contents
 from storage.encoding import keys
-from storage.view import StorageView, owned_prefixes
+from storage.mvcc.catalog_history import owned_prefixes
+from storage.view import StorageView
 from tests.server import Server
 from tests.soak import soak
 

@@ -21,7 +21,7 @@ import pytest
 
 from deploy.config import Config, ConfigError
 from deploy.node.memory import MEMORY_BYTES_MIN, SHARES, with_memory_shares
-from frontend.gateway.node_state import Gateway
+from frontend.gateway.committer import Committer
 from frontend.gateway.plan_cache import BoundedCache
 from frontend.session.protocol.memory_pressure import end_largest
 from journal.system import host_memory_bytes
@@ -129,18 +129,18 @@ def test_the_largest_open_transactions_are_ended(server: Server) -> None:
 
 
 def test_a_session_that_has_sent_commit_is_left_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    propose = Gateway.propose
+    propose = Committer.propose
 
-    def propose_under_pressure(gateway: Gateway, *arguments: Any) -> None:
-        propose(gateway, *arguments)
-        assert end_largest(gateway, 1 << 40, {}) == 0
+    def propose_under_pressure(committer: Committer, *arguments: Any) -> None:
+        propose(committer, *arguments)
+        assert end_largest(node.gateway, 1 << 40, {}) == 0
 
     with running(tmp_path) as node, connect(node) as client:
         # A COMMIT whose text has been parsed before runs without a task.
         for statement in ("BEGIN", "CREATE TABLE t (body bytea)", "COMMIT", "BEGIN"):
             client.execute(statement)
         client.execute("INSERT INTO t VALUES (%b)", (bytes(2 * MIB),))
-        monkeypatch.setattr(Gateway, "propose", propose_under_pressure)
+        monkeypatch.setattr(Committer, "propose", propose_under_pressure)
         client.execute("COMMIT")
         assert client.execute("SELECT count(*) FROM t").fetchone() == (1,)
 

@@ -27,7 +27,7 @@ def test_queued_messages_are_handled_together_in_bounded_steps() -> None:
     async def main() -> None:
         view = cast("StorageView", SimpleNamespace(snapshot=1, observers=()))
         region = cast("Region", SimpleNamespace(wall_us=lambda: 0, serve=lambda *_: None))
-        manager, link = RegionLocks(region, LockTable(), view, time.monotonic), cast("Channel", Link())
+        manager, link = RegionLocks(region, LockTable(), view, time.monotonic, lambda: None), cast("Channel", Link())
         answers: list[Answer] = []
         manager._on_message(link, Release(0, 0, snapshot=2), answers.append)
         for owner in range(1, REQUESTS_MAX + 1):

@@ -45,7 +45,9 @@ class Cluster:
         callback(Verdict(Outcome.COMMITTED if self.has_quorum else Outcome.TOO_OLD))
 
     def node(self, number: int) -> Usage:
-        made = Usage(number, int, self.view, self, self.directory / str(number), lambda: self.seconds, is_alone=False)
+        made = Usage(
+            number, int, self.view, self, self.directory / str(number), lambda: self.seconds, bool, is_alone=False
+        )
         made.wall_seconds = lambda: self.seconds
         return made
 

@@ -700,7 +700,8 @@ class FakeAsOfContext(FakeContext):
         history = SimpleNamespace(commit_ts=lambda position: commit_ts, closed_us=lambda: next(answers, 0))
         view = SimpleNamespace(snapshot=1000, horizon=300, frontier=SimpleNamespace(position=7))
         view.store = SimpleNamespace(is_remote=False)
-        self.gateway = SimpleNamespace(view=view, history=history, reads=LocalReads(), profile=PROFILES["postgres"])
+        self.gateway = SimpleNamespace(view=view, backend=SimpleNamespace(history=history, reads=LocalReads()))
+        self.gateway.options = SimpleNamespace(profile=PROFILES["postgres"])
         self.gateway.workers = SimpleNamespace(worker_side=None)
 
     def read(self, kind: Literal["time", "position"], value: int) -> list[object]:
@@ -735,7 +736,7 @@ class LaggingReads:
         self._old_rows = past
         self._reached = reached
         self._error = error
-        past.gateway.reads = self
+        past.gateway.backend.reads = self
 
     def barrier(self, done: BarrierDone) -> None:
         self.asked += 1

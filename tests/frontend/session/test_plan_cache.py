@@ -49,7 +49,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TracedNode]:
 def test_a_plan_outlasts_ddl_on_another_table(node: TracedNode, sql: str) -> None:
     for _ in range(3):  # New statistics discard all plans, but the small tables get them at most once.
         node.run(sql, UNRELATED)
-        if "Gateway._plan" not in node.run(f"{sql} /* another comment */")[1]:
+        if "PlanService._plan" not in node.run(f"{sql} /* another comment */")[1]:
             return
     pytest.fail("the statement was planned again each time")
 
@@ -133,7 +133,7 @@ def test_in_lists_of_parameters_share_a_plan(
     counted = Mock(wraps=statements.tokenize)
     monkeypatch.setattr(statements, "tokenize", counted)
     assert node.node.gateway is not None
-    plans = node.node.gateway.prepared_plans
+    plans = node.node.gateway.planner.prepared_plans
     plans.clear()
     for count in (8, 9, 9, 500):
         counted.reset_mock()
@@ -154,7 +154,7 @@ def test_in_lists_of_parameters_share_a_plan(
 )
 def test_in_lists_with_signs_or_casts_share_a_plan(node: TracedNode, column: str, items: list[str]) -> None:
     assert node.node.gateway is not None
-    plans = node.node.gateway.plans
+    plans = node.node.gateway.planner.plans
     plans.clear()
     for count in (8, 9, 200):
         listed = ", ".join((items * 200)[-count:])

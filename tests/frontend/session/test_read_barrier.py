@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -55,7 +56,8 @@ class Client:
         self.connection.start(partial(open_session, node.gateway), b"")
         session = self.connection.session
         assert session is not None
-        node.gateway.reads = session.reads = self.connection._reads = self.barriers
+        node.gateway.backend = replace(node.gateway.backend, reads=self.barriers)
+        session.reads = self.connection._reads = self.barriers
 
     async def send(self, data: bytes, awaited: int = 0) -> str:
         """Send `data`, and return the type codes of the reply messages.

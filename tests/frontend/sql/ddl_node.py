@@ -162,7 +162,7 @@ class TestSession:
 
     @property
     def catalogs(self) -> Catalogs:
-        return self.node.view.catalogs_at(self.transaction.snapshot)
+        return self.node.view.history.catalogs_at(self.transaction.snapshot)
 
     @property
     def has_several(self) -> bool:
@@ -324,10 +324,10 @@ class TestSession:
         return []
 
     def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Sizes]:
-        return self.node.view.measure_sizes()
+        return self.node.view.sizes.measure_sizes()
 
     def estimate_bytes(self, table: Table) -> int:
-        return self.node.view.estimate_bytes(table.storage)
+        return self.node.view.sizes.estimate_bytes(table.storage)
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         return self.node.sequences.position(sequence)[:2]

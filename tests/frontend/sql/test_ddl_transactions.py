@@ -320,7 +320,7 @@ def test_first_ddl_conflicts_with_that_of_a_node_with_another_locale(node: Node,
     """Otherwise one of them would store keys that are not in the order of the database's locale."""
     sessions = {"C": TestSession(node), "en_US.UTF-8": TestSession(node)}
     for (name, session), sql in zip(sessions.items(), ("create table a (k text primary key)", first), strict=True):
-        node.view.assume_locale(initial_locale(name))
+        node.view.history.assume_locale(initial_locale(name))
         session.begin()
         session.execute(sql)
     sessions.pop(winner).commit()

@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from deploy.cli import main as cli
-from frontend.gateway import node_state as gateway
+from frontend.gateway import plan_service
 from frontend.sql.parser import ast, commands
 from frontend.sql.parser.statements import Parsed
 
@@ -74,7 +74,7 @@ def main() -> None:
     for kind in dict.fromkeys(each for module in modules for each in vars(module).values() if isinstance(each, type)):
         if issubclass(kind, ast.Node):
             _watch(kind)
-    parse = gateway.parse
+    parse = plan_service.parse
 
     def watched(text: str, *, lift: bool = False) -> list[Parsed]:
         found = parse(text, lift=lift)
@@ -83,7 +83,7 @@ def main() -> None:
         _last[:] = [(text, found)]
         return found
 
-    gateway.parse = watched  # type: ignore[attr-defined]
+    plan_service.parse = watched  # type: ignore[attr-defined]
     cli.main()
 
 

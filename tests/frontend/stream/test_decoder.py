@@ -24,6 +24,7 @@ from journal.runtime.host import SystemDisk
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.rows import encode_row
+from storage.mvcc.catalog_history import CatalogHistory
 from storage.view import StorageView
 from tests.server import Server
 from tests.soak import needs_full_node
@@ -228,15 +229,15 @@ def test_catalog_is_updated_incrementally_from_events(journal: Journal, monkeypa
     dropped.
     """
     loaded: list[int] = []
-    load = StorageView.catalogs_at
+    load = CatalogHistory.catalogs_at
 
-    def counting(view: StorageView, snapshot: int) -> Catalogs:
+    def counting(view: CatalogHistory, snapshot: int) -> Catalogs:
         loaded.append(snapshot)
         return load(view, snapshot)
 
-    monkeypatch.setattr(StorageView, "catalogs_at", counting)
+    monkeypatch.setattr(CatalogHistory, "catalogs_at", counting)
     parts = list(journal.parts(before_images=False))
     assert loaded == [0]
     assert sum([bool(part.definitions) for part in parts]) > 5
     for part in parts:
-        assert part.catalogs.first.objects == load(journal.view, part.commit_ts).first.objects
+        assert part.catalogs.first.objects == load(journal.view.history, part.commit_ts).first.objects

@@ -209,10 +209,11 @@ def test_read_ahead_caches_a_table_whose_scan_moved_to_a_forked_worker(
     expected = dict.fromkeys(KEYS, ROWS[1])
     begun = reading(view.store, read, expected, 10)
     next(begun)
-    assert not view.read_ahead()
+    ahead = column_pages.ReadAhead(view.store)
+    assert not ahead.step(view.snapshot)
     kept = view.prepare_fork()
     del begun, kept  # the scan continues in the forked worker
-    while view.read_ahead():
+    while ahead.step(view.snapshot):
         pass
     with monkeypatch.context() as patch:
         patch.setattr(StorageView, "written_database", lambda view: pytest.fail("RocksDB is asked"))

@@ -20,12 +20,13 @@ from hypothesis import strategies as st
 from journal.event import Event, WriteKind
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
-from storage.catalog.history import CATALOGS_MAX, CatalogHistory
+from storage.catalog.history import CATALOGS_MAX, CatalogCache
 from storage.catalog.objects import PUBLIC_OID, Column, Table, encode_object
 from storage.comparison import contents
 from storage.encoding import keys
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.garbage import HORIZON_KEY
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.view import StorageView
 
 OID = 20000
 
@@ -78,11 +79,11 @@ def test_schema_at_every_snapshot(
         for snapshot in asked:
             if snapshot < view.horizon:
                 continue
-            catalog = view.catalogs_at(snapshot).first
+            catalog = view.history.catalogs_at(snapshot).first
             expected = states[snapshot // 10]
             assert shape(catalog) == expected
             assert versions.setdefault(catalog.version, expected) == expected
-        assert view.catalogs_at(view.snapshot).first is view.catalogs.first
+        assert view.history.catalogs_at(view.snapshot).first is view.catalogs.first
 
     check(data.draw(snapshots))
     while view.collect(horizon):
@@ -95,16 +96,16 @@ def test_each_catalog_version_is_loaded_once(tmp_path: Path) -> None:
     view = StorageView(tmp_path / "view")
     for position, columns in enumerate((1, 2, 3), 1):
         view.apply([catalog_event(position, OID, columns, WriteKind.INSERT if position == 1 else WriteKind.UPDATE)])
-    first = view.catalogs_at(19).first
-    assert [view.catalogs_at(snapshot).first is first for snapshot in (10, 15, 19)] == [True] * 3
-    assert view.catalogs_at(20).first is view.catalogs_at(29).first
-    assert view.catalogs_at(20).first is not first
-    assert view.catalogs_at(9).first is view.catalogs_at(0).first
+    first = view.history.catalogs_at(19).first
+    assert [view.history.catalogs_at(snapshot).first is first for snapshot in (10, 15, 19)] == [True] * 3
+    assert view.history.catalogs_at(20).first is view.history.catalogs_at(29).first
+    assert view.history.catalogs_at(20).first is not first
+    assert view.history.catalogs_at(9).first is view.history.catalogs_at(0).first
     view.close()
 
 
 def test_catalog_cache_is_bounded() -> None:
-    kept = CatalogHistory()
+    kept = CatalogCache()
     catalogs = [Catalogs({}, number * 10) for number in range(CATALOGS_MAX + 1)]
     for number, catalog in enumerate(catalogs[:-1]):
         kept.put(catalog, number * 10 + 5, number * 10 + 10)
@@ -144,7 +145,7 @@ def test_horizon_is_never_behind_what_a_crash_leaves(tmp_path: Path) -> None:
         "class Dying:\n"
         "    def __getattr__(self, name): return getattr(database, name)\n"
         "    def write(self, batch): database.write(batch); database.flush(wait=True); os._exit(9)\n"
-        "database, view._garbage._database = view.written_database(), Dying()\n"
+        "database, view.garbage._database = view.written_database(), Dying()\n"
         "view.collect(1000)"
     )
     done = subprocess.run(

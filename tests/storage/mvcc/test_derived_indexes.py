@@ -27,11 +27,12 @@ from storage.encoding.rows import encode_row
 from storage.encoding.versions import DamagedView
 from storage.erasure import erase_view
 from storage.mvcc import derived_indexes, scans
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.derived_indexes import DERIVE, first_step
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.store import NEWEST
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.view import StorageView
 from tests.storage.ranges.workload import crash_image, fetch_all
 from tests.storage.test_view import catalog_event, event
 

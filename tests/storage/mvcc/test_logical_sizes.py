@@ -17,8 +17,9 @@ from storage.base_snapshot import open_base
 from storage.catalog.objects import DATABASE_OID, encode_object
 from storage.comparison import Difference, compare, replay
 from storage.encoding import keys
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.logical_sizes import SIZES_PREFIX, VersionBytes, finish
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.view import StorageView
 from tests.storage.test_view import KEYS, event, table_record
 
 INSERT, UPDATE = int(WriteKind.INSERT), int(WriteKind.UPDATE)
@@ -29,7 +30,7 @@ HISTORY = [event(1, [(KEYS[0], b"a", INSERT), (KEYS[1], b"bb", INSERT)]), event(
 
 def size_in(path: Path) -> int:
     with closing(StorageView(path)) as view:
-        return finish(view.measure_sizes()).get(ROWS, 0)
+        return finish(view.sizes.measure_sizes()).get(ROWS, 0)
 
 
 @contextmanager
@@ -95,8 +96,8 @@ def test_a_dropped_table_leaves_no_size(tmp_path: Path) -> None:
     dropped = event(3, [(key, b"", int(WriteKind.DELETE))])
     made.catalog_changes = dropped.catalog_changes = [table.oid]
     with closing(replay([made, HISTORY[1]], tmp_path)) as view:
-        assert finish(view.measure_databases())[DATABASE_OID] == 2 * KEY_BYTES + 5
+        assert finish(view.sizes.measure_databases(view.catalogs))[DATABASE_OID] == 2 * KEY_BYTES + 5
         view.apply([dropped])
-        assert finish(view.measure_databases())[DATABASE_OID] == 0
+        assert finish(view.sizes.measure_databases(view.catalogs))[DATABASE_OID] == 0
         view.collect(100)
         assert not next(iter(view.written_database().keys(from_key=SIZES_PREFIX))).startswith(SIZES_PREFIX)

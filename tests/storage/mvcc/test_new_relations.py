@@ -77,7 +77,7 @@ def test_rows_are_written_in_place_and_equal_the_replay(tmp_path: Path, size: in
     view.apply(events[:1])
     stage_and_publish(view, msgspec.structs.replace(events[1], writes=[*events[1].writes]), size)
     assert not view.store.layers
-    assert view.row_count(TABLE.storage).rows == 9
+    assert view.sizes.row_count(TABLE.storage).rows == 9
     found = dict(scanned(view.store, 20))
     assert len(found) == 9
     assert found[ROWS + b"0004"] == b"changed"

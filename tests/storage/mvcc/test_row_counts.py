@@ -13,8 +13,9 @@ from rocksdict import WriteBatch
 from journal.event import WriteKind
 from storage.catalog.objects import encode_object
 from storage.comparison import Difference, compare, replay
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts, record_key, tally_of
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.view import StorageView
 from tests.storage.test_view import KEYS, event, table_record
 
 INSERT, UPDATE, DELETE = int(WriteKind.INSERT), int(WriteKind.UPDATE), int(WriteKind.DELETE)
@@ -26,16 +27,16 @@ def test_parts_are_counted_when_the_last_one_arrives(tmp_path: Path) -> None:
     view.apply([event(1, [(KEYS[0], b"a", INSERT)])])
     first = event(2, [(KEYS[1], b"a", INSERT), (KEYS[2], b"a", INSERT)], more=True)
     view.apply([first])
-    assert view.row_count(1000) == (1, 1)
+    assert view.sizes.row_count(1000) == (1, 1)
     view.close()
     view = StorageView(tmp_path / "view")  # the event will be delivered again
-    assert view.row_count(1000) == (1, 1)
+    assert view.sizes.row_count(1000) == (1, 1)
     for _ in range(2):  # it restarts once more, as after a broken connection
         view.apply([first])
     view.apply([event(2, [(KEYS[0], b"", DELETE), (KEYS[3], b"a", INSERT)], part=1)])
-    assert view.row_count(1000) == (3, 5)
+    assert view.sizes.row_count(1000) == (3, 5)
     view.apply([event(3, [(KEYS[1], b"b", UPDATE)])])
-    assert view.row_count(1000) == (3, 6)
+    assert view.sizes.row_count(1000) == (3, 6)
     view.close()
 
 
@@ -55,7 +56,7 @@ def test_view_without_counts_is_counted_once(tmp_path: Path) -> None:
     view.close()
     for _ in range(2):
         view = StorageView(tmp_path / "view")
-        assert view.row_count(table.storage).rows == len(KEYS)
+        assert view.sizes.row_count(table.storage).rows == len(KEYS)
         view.close()
 
 
@@ -80,7 +81,7 @@ def test_count_after_a_rewrite_and_changes_in_one_transaction(tmp_path: Path, is
     parts = [event(1, writes[:3], more=True), event(1, writes[3:], part=1)] if is_large else [event(1, writes)]
     parts[0].catalog_changes = [table.oid]
     view.apply([*parts, event(2, [(KEYS[0], b"c", UPDATE), (KEYS[2], b"c", INSERT)])])
-    assert view.row_count(table.storage).rows == view.count_rows(table.storage) == 3
+    assert view.sizes.row_count(table.storage).rows == view.sizes.count_rows(table.storage) == 3
     view.close()
 
 

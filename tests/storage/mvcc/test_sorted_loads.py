@@ -50,7 +50,7 @@ def rows(numbers: range, value: bytes = b"row", kind: WriteKind = WriteKind.INSE
 
 
 def wait_for_flush(view: StorageView) -> None:
-    while view.rocksdb_property("rocksdb.num-immutable-mem-table"):
+    while view.files.rocksdb_property("rocksdb.num-immutable-mem-table"):
         time.sleep(0.001)
 
 

@@ -18,8 +18,9 @@ from journal.event import Event, Write, WriteKind
 from storage.catalog.objects import encode_object
 from storage.comparison import compare, contents, replay
 from storage.mvcc import staged_writes
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.version_archive import RECORD_KEY
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.view import StorageView
 from tests.storage.test_view import END, KEYS, PREFIX, event, events_of, model, scanned, table_record
 
 CHANGES = st.dictionaries(st.integers(0, 5), st.sampled_from([b"", b"a", b"b"]), min_size=1, max_size=5)
@@ -35,7 +36,7 @@ STEPS = st.tuples(
 @pytest.fixture(autouse=True)
 def known_tables(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat all tables as already existing. test_new_relations.py covers new tables."""
-    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
+    monkeypatch.setattr(StorageView, "is_known", lambda view, prefix: True)
 
 
 def large(view: StorageView, whole: Event, pieces: int = 2) -> None:
@@ -47,7 +48,7 @@ def large(view: StorageView, whole: Event, pieces: int = 2) -> None:
 
 
 def check(view: StorageView, history: list[dict[int, bytes]]) -> None:
-    assert view.row_count(1000).rows == len(model(history, view.snapshot))
+    assert view.sizes.row_count(1000).rows == len(model(history, view.snapshot))
     for at in range(0, len(history) * 10 + 1, 10):
         expected = model(history, at)
         values = dict(expected)
@@ -159,7 +160,7 @@ def test_the_catalog_changes_with_the_event(tmp_path: Path) -> None:
     last.catalog_changes = [table.oid]
     view.publish(last)
     assert view.catalogs.first.objects[table.oid].version == 10
-    assert view.load_catalogs(10).first.objects[table.oid].version == 10
+    assert view.history.load_catalogs(10).first.objects[table.oid].version == 10
     view.close()
     view = StorageView(tmp_path / "view")
     assert table.oid in view.catalogs.first.objects

@@ -17,8 +17,9 @@ from storage.mvcc.logical_sizes import finish
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY
-from storage.ranges.system_view import SystemView
-from storage.view import StorageView, new_block_cache
+from storage.ranges.system_view import open_system_view
+from storage.view import StorageView
+from storage.view_files import new_block_cache
 from tests.storage.ranges.test_partial_views import ddl, raise_error
 from tests.storage.ranges.test_system_view import Member
 from tests.storage.ranges.workload import indexed_table_writes
@@ -65,11 +66,13 @@ def split(path: Path) -> None:
     asyncio.run(link_files(view, path / "half"))
     view.close()
     half = StorageView(path / "half", bounds=upper)
-    before = half.rocksdb_property("rocksdb.live-sst-files-size")
+    before = half.files.rocksdb_property("rocksdb.live-sst-files-size")
     timed("trimming to the upper half", half.trim(*upper))
     half.flush()
-    asyncio.run(half.reclaim_space())
-    print(f"files: {before >> 20} MB before, {half.rocksdb_property('rocksdb.live-sst-files-size') >> 20} MB after")
+    asyncio.run(half.files.reclaim_space())
+    print(
+        f"files: {before >> 20} MB before, {half.files.rocksdb_property('rocksdb.live-sst-files-size') >> 20} MB after"
+    )
     half.close()
 
 
@@ -77,7 +80,7 @@ def fetch(path: Path) -> None:
     member = Member(path / "member")
     member.view.apply([ddl(1, [write for n in range(100) for write in indexed_table_writes(20000 + n, 1000 + n)])])
     began = thread_time()
-    view = SystemView(path / "system", member.fetch())
+    view = open_system_view(path / "system", member.fetch())
     print(f"system view with 100 tables, both ends: {(thread_time() - began) * 1e3:.0f} ms")
     view.close()
     member.view.close()

@@ -122,7 +122,8 @@ class Cluster:
         self.nodes = [Node(self, f"s{number}", region) for number, region in enumerate(regions, 1)]
         self.model = StorageView(self.new_path())
         self.endpoint = Endpoint(real_environment(), "shop", "g1", "north")
-        self.view = GatewayView(self.new_path(), Seed(0, 0, 0, []), self.endpoint, **options)
+        self.remote = GatewayView(self.new_path(), Seed(0, 0, 0, []), self.endpoint, **options)
+        self.view = self.remote.view
         self.store = self.view.store
 
     def new_path(self) -> Path:
@@ -139,7 +140,7 @@ class Cluster:
         if part or more:
             counts = Counter([(key[:4], kind) for key, _, kind in writes])
             writes = [(storage, count.to_bytes(4), kind) for (storage, kind), count in counts.items()]
-        self.view.apply([msgspec.structs.replace(event, writes=writes)])
+        self.remote.apply([msgspec.structs.replace(event, writes=writes)])
         for node in self.nodes:
             if node.is_following:
                 node.catch_up()
@@ -182,7 +183,7 @@ def with_cluster(
                 await node.endpoint.listen(node.record.host, node.record.port)
             await test(cluster)
         finally:
-            cluster.view.close()
+            cluster.remote.close()
             cluster.model.close()
             await cluster.endpoint.close()
             for node in cluster.nodes:

@@ -231,7 +231,7 @@ def test_a_system_view_made_from_a_whole_view_keeps_its_system_keys(tmp_path: Pa
     view.apply([event(3, [(SEQUENCE, b"3", UPDATE), (row_key(1000, 2), b"c", INSERT)])])
     assert [view.store.get(SEQUENCE, snapshot) for snapshot in (10, 20, 30)] == [b"1", b"2", b"3"]
     assert view.catalogs.first.table(20000).storage == 1000
-    assert (view.row_count(1000).rows, view.estimate_bytes(1000)) == (0, 0)
+    assert (view.sizes.row_count(1000).rows, view.sizes.estimate_bytes(1000)) == (0, 0)
     stored = view.written_database().items()
     assert not any(row_key(1000, 1) in key + value or key.startswith(ARCHIVE_PREFIX) for key, value in stored)
     view.close()
@@ -262,12 +262,14 @@ def test_trimming_frees_the_space_without_further_writes(tmp_path: Path) -> None
     view.flush()
 
     async def reclaim() -> None:
-        reclaiming = asyncio.ensure_future(view.reclaim_space())
-        await until(lambda: view.rocksdb_property("rocksdb.live-sst-files-size") < 300_000)  # 200 kB of 800 kB remain
+        reclaiming = asyncio.ensure_future(view.files.reclaim_space())
+        await until(
+            lambda: view.files.rocksdb_property("rocksdb.live-sst-files-size") < 300_000
+        )  # 200 kB of 800 kB remain
         reclaiming.cancel()
 
     asyncio.run(reclaim())
-    assert view.row_count(1000) == (100, 100)
+    assert view.sizes.row_count(1000) == (100, 100)
     view.close()
 
 

@@ -193,14 +193,16 @@ def test_a_read_that_fails_says_what_is_missing(tmp_path: Path, monkeypatch: pyt
         monkeypatch.setattr(
             damaged.views[0],
             "store",
-            type("Damaged", (), {"get": fail, "release": lambda _: None, "applied": lambda *_: None})(),
+            type(
+                "Damaged", (), {"get": fail, "remote_horizon": 0, "release": lambda _: None, "applied": lambda *_: None}
+            )(),
         )
         cluster.commit([])
         with pytest.raises(waiting.ReadFailed) as failure:
             await get(cluster, 1)
         assert failure.value.sqlstate == "57P03"
         for part in (
-            cluster.view.range_map.ranges[0].name,
+            cluster.view.store.router.range_map.ranges[0].name,
             "s1 is unreachable",
             "s2 has not received",
             "s3 does not have",
@@ -225,7 +227,7 @@ def test_a_snapshot_is_too_old_only_if_all_replicas_say_so(tmp_path: Path, monke
             await get(cluster, 2, old)
         assert failure.value.sqlstate == "72000"
 
-        await cluster.view.start(lambda: old)
+        await cluster.remote.start(lambda: old)
         await until(lambda: cluster.view.horizon == cluster.view.snapshot)
         holds = cluster.nodes[0].holds
         await until(lambda: [*holds.values()] == [old])
@@ -241,9 +243,9 @@ def test_writers_are_paced_by_the_fullest_disk_and_refused_by_the_emptiest(
     monkeypatch.setattr(gateway_view, "POLL_SECONDS", 0.01)
 
     async def test(cluster: Cluster) -> None:
-        room, (first, second) = cluster.view.disk_room, cluster.nodes
+        room, (first, second) = cluster.remote.disk_room, cluster.nodes
         cluster.place([])
-        await cluster.view.start(lambda: cluster.view.snapshot)
+        await cluster.remote.start(lambda: cluster.view.snapshot)
         assert room.delay_seconds(1 << 20) == 0
         first.room_bytes, second.room_bytes = 0, 1 << 39
         await until(lambda: room.transaction_bytes_max == 1 << 39)
@@ -261,12 +263,12 @@ def test_writers_are_slowed_while_all_replicas_lag(tmp_path: Path, monkeypatch: 
     async def test(cluster: Cluster) -> None:
         view, (first, second) = cluster.view, cluster.nodes
         cluster.place([])
-        await view.start(lambda: view.snapshot)
+        await cluster.remote.start(lambda: view.snapshot)
         first.is_following = second.is_following = False
         cluster.commit([])
-        await until(lambda: view.write_delay_seconds == 1)
+        await until(lambda: cluster.remote.write_delay_seconds == 1)
         second.catch_up()
-        await until(lambda: view.write_delay_seconds == 0)
+        await until(lambda: cluster.remote.write_delay_seconds == 0)
 
     with_cluster(tmp_path, test, ["north", "north"])
 
@@ -312,16 +314,16 @@ def test_counts_sizes_and_samples_are_those_of_a_whole_view(tmp_path: Path) -> N
         store, view, model, (node,) = cluster.store, cluster.view, cluster.model, cluster.nodes
         cluster.place([key(1000), key(3000)])
         load(cluster, 4000)
-        assert view.row_count(1000) == model.row_count(1000)
+        assert view.sizes.row_count(1000) == model.sizes.row_count(1000)
         node.build(FIRST_KEY, key(3000))  # as during a split: it answers for the second range, and covers the first
         node.drop(node.views[1])
         loaded = view.snapshot
         assert await waiting.call(store.count_rows, 1000, loaded) == 4000
-        assert store.estimate_bytes(1000) == model.estimate_bytes(1000)
-        assert await waiting.call(finish, view.measure_sizes()) == finish(model.measure_sizes())
+        assert store.estimate_bytes(1000) == model.sizes.estimate_bytes(1000)
+        assert await waiting.call(finish, view.sizes.measure_sizes()) == finish(model.sizes.measure_sizes())
         sample = await waiting.call(store.sample, 1000, loaded, 400)
         sampled = await waiting.call(drain, sample)
-        assert (sample.rows_read, sample.bytes_read) == (4000, model.estimate_bytes(1000))
+        assert (sample.rows_read, sample.bytes_read) == (4000, model.sizes.estimate_bytes(1000))
         assert 300 < len(sampled) < 500
         assert {int.from_bytes(each[-4:]) % 10 for each, _ in sampled} == set(range(10))
         cluster.commit([(key(5), b"", int(WriteKind.DELETE))])
@@ -338,12 +340,12 @@ def test_a_forked_worker_continues_a_scan_while_its_range_moves(tmp_path: Path) 
         scan = cluster.store.scan(LOW, HIGH, NEWEST)
         found = [pair for _ in range(3) for pair in await waiting.call(scan.fetch, 5)]
         old.is_frozen = True  # the scan's requests stay open
-        saved_map.write_bytes(pickle.dumps(view.range_map))
+        saved_map.write_bytes(pickle.dumps(view.store.router.range_map))
         kept = view.prepare_fork()
         if not (worker := os.fork()):
             is_right = False
             try:
-                kept = kept, view.become_worker()
+                kept = kept, view.store.become_worker()
                 view.store.router.load_range_map = lambda: pickle.loads(saved_map.read_bytes())
                 is_right = found + drain(scan) == [each[:2] for each in rows(1000)]
             finally:
@@ -351,7 +353,7 @@ def test_a_forked_worker_continues_a_scan_while_its_range_moves(tmp_path: Path) 
         del kept
         await until(lambda: len(old.endpoint.channels) == 2)
         cluster.place([key(300), key(500)], [new])
-        (tmp_path / "new map").write_bytes(pickle.dumps(view.range_map))
+        (tmp_path / "new map").write_bytes(pickle.dumps(view.store.router.range_map))
         (tmp_path / "new map").replace(saved_map)
         assert (await asyncio.to_thread(os.waitpid, worker, 0))[1] == 0
 

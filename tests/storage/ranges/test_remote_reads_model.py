@@ -81,7 +81,7 @@ class History:
         self.cuts = sorted({*self.cuts, chance.choice([*KEYS, *PLACES[1:]])})
         stale, fresh, gone = chance.sample(cluster.nodes, 3)
         cluster.place(self.cuts, [fresh])
-        wanted = {(each.low, each.high) for each in cluster.view.range_map.ranges}
+        wanted = {(each.low, each.high) for each in cluster.view.store.router.range_map.ranges}
         for view in [view for view in fresh.views if view.bounds not in wanted]:
             fresh.drop(view)
         for view in gone.views[::2]:
@@ -157,8 +157,8 @@ class History:
         if count is not None:
             self.met["counted"] += 1
             assert count == sum(key.startswith(keys.prefix(storage, 0)) for key in seen(self.versions, snapshot))
-        assert view.row_count(storage).rows == self.cluster.model.row_count(storage).rows or count is None
-        assert view.row_writes(storage) == self.cluster.model.row_writes(storage)
+        assert view.sizes.row_count(storage).rows == self.cluster.model.sizes.row_count(storage).rows or count is None
+        assert view.sizes.row_writes(storage) == self.cluster.model.sizes.row_writes(storage)
 
     def _columns(self, snapshot: int) -> None:
         low, places = self.random.choice(TABLES), self.random.choice([(0,), (1,), (0, 1), (2, 0)])

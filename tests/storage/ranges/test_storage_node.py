@@ -36,7 +36,7 @@ from storage.ranges import storage_node, transfer
 from storage.ranges.range_map import END_KEY, FIRST_KEY, RANGE_PREFIX, KeyRange, RangeReplica, StorageNodeRecord
 from storage.ranges.reports import REPORT, StorageReport
 from storage.ranges.storage_node import StorageLimits, StorageNode
-from storage.ranges.system_view import SystemView, fetch_system_keys, serve_system_keys
+from storage.ranges.system_view import fetch_system_keys, open_system_view, serve_system_keys
 from storage.ranges.transfer import RangeLender, RangeUnavailable, fetch_range
 from storage.view import StorageView
 from tests.journal.remote.ports import PortCluster, with_ports
@@ -80,13 +80,13 @@ class Storage:
             endpoint, self.replica.lifetime, path / "lent", lambda bounds: view if view.bounds.covers(bounds) else None
         )
         self.nodes: dict[str, StorageNode] = {}
-        self._parts: dict[str, tuple[JournalClient, SystemView]] = {}
+        self._parts: dict[str, tuple[JournalClient, StorageView]] = {}
         self.map: dict[Bounds, dict[str, Any]] = {}
 
     async def start(self, name: str) -> StorageNode:
         client, port = await self.cluster.client(name), free_port()
         await client.endpoint.listen("127.0.0.1", port)
-        view = SystemView(self.path / f"{name}.system", await fetch_system_keys(client.call))
+        view = open_system_view(self.path / f"{name}.system", await fetch_system_keys(client.call))
         record = StorageNodeRecord(name, "", "127.0.0.1", port, record_format=RECORD_FORMAT)
 
         async def needed_us() -> int:

@@ -16,7 +16,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import NO_KEYS
 from storage.encoding.messages import notification_key
 from storage.ranges import system_view
-from storage.ranges.system_view import SystemHistoryMissing, SystemView, fetch_system_keys, serve_system_keys
+from storage.ranges.system_view import SystemHistoryMissing, fetch_system_keys, open_system_view, serve_system_keys
 from storage.view import Seed, StorageView
 from storage.waiting import ReadFailed
 from tests.storage.ranges.test_partial_views import ddl
@@ -68,10 +68,14 @@ def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
 def test_the_view_has_the_catalogs_history_and_refuses_what_it_cannot_know(member: Member, tmp_path: Path) -> None:
     seed = member.fetch(lambda: member.commit((SEQUENCE, b"later", UPDATE), table_write(20001, 1002)))
     assert len(seed.versions) == 7  # two each of the table and its statistics, two slots and the sequence
-    view = SystemView(tmp_path / "system", seed)
+    view = open_system_view(tmp_path / "system", seed)
     store = view.store
     assert (view.frontier[:2], view.horizon) == ((20, 200), 0)
-    assert [[table.storage for table in view.catalogs_at(at).tables()] for at in (0, 20, 200)] == [[], [1000], [1001]]
+    assert [[table.storage for table in view.history.catalogs_at(at).tables()] for at in (0, 20, 200)] == [
+        [],
+        [1000],
+        [1001],
+    ]
     assert [store.get(STATISTICS, snapshot) for snapshot in (10, 20, 200)] == [None, b"old", b"new"]
     assert store.get_version(SEQUENCE, 200) == (200, b"20")
     assert store.get_version(SLOTS + b"a", 15) == (10, b"1")
@@ -90,7 +94,7 @@ def test_the_view_has_the_catalogs_history_and_refuses_what_it_cannot_know(membe
         assert raised.value.sqlstate == "72000"
 
     view.apply([event(21, [(SEQUENCE, b"21", UPDATE), (row_key(1001, 1), b"row", 0)])])
-    assert [store.get(SEQUENCE, 200), store.get(SEQUENCE, 210), view.row_count(1001).rows] == [b"20", b"21", 0]
+    assert [store.get(SEQUENCE, 200), store.get(SEQUENCE, 210), view.sizes.row_count(1001).rows] == [b"20", b"21", 0]
     view.flush()
     crash_image(view.path, tmp_path / "image")
     with pytest.raises(CorruptData, match="format"):
@@ -100,7 +104,7 @@ def test_the_view_has_the_catalogs_history_and_refuses_what_it_cannot_know(membe
 
 
 def test_the_history_that_was_fetched_is_collected(member: Member, tmp_path: Path) -> None:
-    view = SystemView(tmp_path / "system", member.fetch())
+    view = open_system_view(tmp_path / "system", member.fetch())
     while view.collect(30):
         pass
     assert view.store.get(STATISTICS, 20) == b"old"
@@ -114,7 +118,7 @@ def test_the_history_that_was_fetched_is_collected(member: Member, tmp_path: Pat
 def test_the_fetch_waits_for_staged_system_keys(member: Member, tmp_path: Path) -> None:
     member.view.stage(21, [(SLOTS + b"staged", b"4", UPDATE), (row_key(1001, 1), b"row", 0)])
     member.view.publish(event(21, [], part=1))
-    view = SystemView(tmp_path / "system", member.fetch(member.view.move))
+    view = open_system_view(tmp_path / "system", member.fetch(member.view.move))
     assert view.store.get_version(SLOTS + b"staged", 210) == (210, b"4")
     view.close()
 
@@ -125,6 +129,6 @@ def test_the_fetch_starts_again_if_its_snapshot_is_collected(member: Member, tmp
             member.commit((SEQUENCE, b"21", UPDATE))
             assert member.view.collect(1000)
 
-    view = SystemView(tmp_path / "system", member.fetch(overtake))
+    view = open_system_view(tmp_path / "system", member.fetch(overtake))
     assert (view.snapshot, view.horizon, view.store.get(SEQUENCE, 210)) == (210, 210, b"21")
     view.close()

@@ -12,9 +12,10 @@ from journal.event import Write, WriteKind
 from storage.catalog.objects import PUBLIC_OID, Column, Index, Table, encode_object
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
+from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.logical_sizes import finish
 from storage.store import Scan
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.view import StorageView
 
 OIDS = (20000, 20001, 20002)
 ROWS = 24
@@ -121,19 +122,19 @@ class Workload:
         for snapshot in self.states if snapshots is None else snapshots:
             if view.horizon <= snapshot <= view.snapshot:
                 tables, rows = self.state_at(snapshot)
-                assert {table.oid: table.storage for table in view.catalogs_at(snapshot).tables()} == tables
+                assert {table.oid: table.storage for table in view.history.catalogs_at(snapshot).tables()} == tables
                 found = []
                 for prefix in sorted(keys.prefix(storage, index) for storage in tables.values() for index in (0, 1)):
                     found += fetch_all(view.store.scan(prefix, keys.successor(prefix), snapshot))  # finds leftovers too
                 assert found == sorted(pair for pair in rows.items() if low <= pair[0] < high), (view.bounds, snapshot)
         tables, rows = self.state_at(view.snapshot)
-        sizes = finish(view.measure_sizes())
+        sizes = finish(view.sizes.measure_sizes())
         for storage in tables.values():
             for index in (0, 1):
                 prefix = keys.prefix(storage, index)
                 own = {key: value for key, value in rows.items() if key.startswith(prefix) and low <= key < high}
                 assert sizes.get(prefix, 0) == sum(len(key) + len(value) for key, value in own.items())
-                assert index or view.row_count(storage).rows == len(own)
+                assert index or view.sizes.row_count(storage).rows == len(own)
                 assert all(view.store.get(key, view.snapshot) == value for key, value in own.items())
 
 
