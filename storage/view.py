@@ -40,10 +40,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
-from rocksdict import (
-    Cache,
-    WriteBatch,
-)
+from rocksdict import Cache, WriteBatch
 
 from journal.errors import CorruptData
 from journal.event import Event, Write
@@ -51,11 +48,7 @@ from journal.value_chunks import ChunkAssembler
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
-from storage.encoding.versions import (
-    SENTINEL,
-    damage,
-    write_batch,
-)
+from storage.encoding.versions import SENTINEL, damage, write_batch
 from storage.fork_pin import ForkPin
 from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import CATALOG_PREFIX, CatalogHistory

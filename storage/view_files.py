@@ -19,9 +19,7 @@ from rocksdict import (
 )
 
 from journal.errors import CorruptData
-from storage.encoding.versions import (
-    failure,
-)
+from storage.encoding.versions import failure
 
 _DELETED_WINDOW = 4096
 FLUSH_POLL_SECONDS = 0.02

@@ -37,12 +37,7 @@ from typing import TYPE_CHECKING, Any
 from deploy import VERSION
 from deploy.admin.api import SOCKET_NAME, Control
 from deploy.backup.status_file import read_record
-from deploy.certificates import (
-    certificate_expiry_times,
-    names_in,
-    peer_contexts,
-    renew_peer_contexts,
-)
+from deploy.certificates import certificate_expiry_times, names_in, peer_contexts, renew_peer_contexts
 from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.disk_space import DiskSpace

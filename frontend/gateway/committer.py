@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from frontend.gateway.backend import Backend
 from frontend.transaction.commit_errors import NO_ROOM_FOR_RANGE
@@ -14,9 +13,6 @@ from frontend.transaction.proposals import build_chunks, build_header, build_pro
 from frontend.transaction.transaction import Transaction
 from journal.event import FIRST_TABLE, Outcome, Provenance, Verdict
 from journal.histogram import Histogram
-
-if TYPE_CHECKING:
-    pass
 
 LARGE_TRANSACTION_BYTES = 512 << 10
 """Size above which a transaction is submitted in fragments."""

@@ -22,9 +22,7 @@ from frontend.gateway.committer import Committer
 from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.notifications import Notifications
-from frontend.gateway.plan_cache import (
-    PLAN_BYTES_MAX,
-)
+from frontend.gateway.plan_cache import PLAN_BYTES_MAX
 from frontend.gateway.plan_service import PlanService
 from frontend.gateway.region_locks import RegionLocks
 from frontend.gateway.session_registry import SessionRegistry

@@ -9,13 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from frontend.transaction import locks as locking
-from frontend.transaction.locks import (
-    LOCKS_MAX,
-    STRENGTH_OF_KIND,
-    STRENGTH_OF_LOCK,
-    LockConflict,
-    LockKey,
-)
+from frontend.transaction.locks import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
 from frontend.transaction.write_buffer import Write
 from storage.store import NEWEST
 

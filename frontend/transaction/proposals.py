@@ -11,9 +11,7 @@ from frontend.transaction.messages import notification_keys
 from frontend.transaction.write_buffer import UNCHECKED
 from journal.event import Proposal, Provenance
 from journal.proposals.large_transaction import Chunk
-from storage.encoding.messages import (
-    METADATA_KEY,
-)
+from storage.encoding.messages import METADATA_KEY
 
 if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction

@@ -21,16 +21,12 @@ from sortedcontainers import SortedSet
 
 from frontend.errors import SqlError
 from frontend.transaction.limits import disk_errors, transaction_too_large
-from frontend.transaction.locks import (
-    STRENGTH_OF_LOCK,
-)
+from frontend.transaction.locks import STRENGTH_OF_LOCK
 from frontend.transaction.meter import Meter, metered_bytes
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from journal.event import WriteKind
 from journal.proposals.large_transaction import PackedWrites
-from storage.encoding.messages import (
-    StoredNotification,
-)
+from storage.encoding.messages import StoredNotification
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.store import NEWEST
 

@@ -35,7 +35,7 @@ PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
 ROUND_SECONDS = 0.05
 """CPU time for which one node repeats the operation before the other node takes its turn."""
 ROUNDS_MIN, ROUNDS_MAX = 2, 11
-CLEAR_RATIO = 1.3
+CLEAR_RATIO = 1.7
 """A measurement ends after `ROUNDS_MIN` rounds if no round has a smaller ratio than this."""
 SAMPLE_SECONDS = 0.005
 
@@ -50,7 +50,8 @@ operation; a pgbench run is one operation. They are the CPU time of the node and
 names another measure, which is taken once. The data is {DATA_SET}.
 
 A ratio says what one optimization gains on one workload, not how much faster an application becomes. An optimization
-that stays below 1.1 here and on the standard benchmarks (`--standard`) should be deleted.
+that stays below 1.5 here and gains nothing on the standard benchmarks (`--standard`) should be deleted, unless a
+bytecode budget or the complexity of some statement depends on it.
 
 | switch | workload | off | on | off / on | commit |
 | --- | --- | ---: | ---: | ---: | --- |

@@ -23,11 +23,7 @@ from storage.catalog.objects import (
     decode_object,
 )
 from storage.encoding import keys
-from storage.encoding.versions import (
-    damage,
-    inverted,
-    timestamp_of,
-)
+from storage.encoding.versions import damage, inverted, timestamp_of
 from storage.mvcc.garbage import dropped_record
 from storage.mvcc.row_counts import RowCounts
 from storage.mvcc.store import VersionedStore

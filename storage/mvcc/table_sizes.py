@@ -4,19 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
-from rocksdict import (
-    WriteBatch,
-)
+from rocksdict import WriteBatch
 
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import (
-    Table,
-)
+from storage.catalog.objects import Table
 from storage.encoding import keys
-from storage.encoding.versions import (
-    write_batch,
-)
+from storage.encoding.versions import write_batch
 from storage.mvcc.catalog_history import AppliedEvents
 from storage.mvcc.garbage import GarbageCollector
 from storage.mvcc.logical_sizes import Sizes, VersionBytes, database_bytes

@@ -43,15 +43,7 @@ from storage.maintenance import COLLECT_SECONDS, maintain
 from storage.mvcc.derived_indexes import derived_until
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
-from storage.ranges.range_map import (
-    END_KEY,
-    FIRST_KEY,
-    NODE_PREFIX,
-    KeyRange,
-    RangeMap,
-    StorageNodeRecord,
-    changes_map,
-)
+from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, KeyRange, RangeMap, StorageNodeRecord, changes_map
 from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, trim_copy
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import REPORT, ReplicaReport, StorageReport

@@ -34,12 +34,7 @@ from frontend.evaluation.context import Context
 from frontend.settings import read_only
 from frontend.settings.settings import STATEMENT_AUTHOR, parse_boolean
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import (
-    READ_ALL_DATA_ROLE_OID,
-    Sequence,
-    Table,
-    View,
-)
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation
