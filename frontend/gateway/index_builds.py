@@ -5,7 +5,7 @@
 
 Writers maintain the index from the time the job is submitted (`frontend.sql.ddl.index_jobs`). A batch therefore only
 requires that its rows do not change between its snapshot and its COMMIT, and it adds their keys to its read set
-(`Transaction.reads`). This costs writers nothing: a writer that commits first aborts the batch, and the read set never
+(`ReadSet.keys`). This costs writers nothing: a writer that commits first aborts the batch, and the read set never
 aborts a writer. Only the keys of a unique index can conflict in both directions, as they must. Every batch is a short
 transaction, however long the whole build takes.
 
