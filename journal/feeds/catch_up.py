@@ -43,20 +43,12 @@ from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
 from journal.feeds.base_transfer import BaseWanted
-from journal.feeds.remote_feed import (
-    RETRY_SECONDS,
-    Cut,
-    FeedClient,
-    FeedCut,
-    FeedHeader,
-    FeedMessage,
-    FeedRecords,
-    FeedRefused,
-)
+from journal.feeds.remote_feed import Cut, FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRecords, FeedRefused
 from journal.log.event_log import EventLog
 
 logger = logging.getLogger(__name__)
 
+RETRY_SECONDS = 0.3
 _MARK = "catching-up"
 _STILL_VOTER_MAX = 3
 """Number of times per peer that a joining member may be reported as a voter before it stops."""
@@ -192,7 +184,7 @@ class CatchUp:
         logger.info(
             "fetching the base snapshot from %s: no peer retains position %d", peer.name, member.events.position + 1
         )
-        stream = self._client.open(peer, member.events.position + 1, until_cut=True, base=member.base_wanted)
+        stream = self._client.open(peer, member.events.position + 1, base=member.base_wanted)
         try:
             await member.take_base(peer, stream)
         finally:
@@ -201,7 +193,7 @@ class CatchUp:
     async def _from(self, peer: Peer, *, spares_leader: bool) -> bool:
         member = self._member
         events = member.events
-        stream = self._client.open(peer, events.position + 1, events.open_part, until_cut=True)
+        stream = self._client.open(peer, events.position + 1, events.open_part)
         logger.info("catching up from %s, from position %d on", peer.name, events.position + 1)
         try:
             async for message in stream:

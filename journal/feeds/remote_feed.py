@@ -1,16 +1,15 @@
 """A feed over a network connection, which sends event log records for the receiver to verify.
 
-    request(position, until) ─▶ header with the membership ─▶ records … ─▶ [cut: resume Raft after this entry]
+    request(position) ─▶ header with the membership ─▶ records … ─▶ cut: resume Raft after this entry
 
-There are two kinds of consumers. A non-voting node follows the feed indefinitely (`follow_remote`). A member that lacks
-entries which its peers have compacted requests records up to a *cut* (`journal.feeds.catch_up`). The cut is a Raft
-index, with its term, up to which the records contain all events, so that the member's Raft log can start there. It
-precedes the first fragment of every undecided large transaction, because fragments exist only in the Raft log.
+A member that lacks entries which its peers have compacted requests records up to a *cut* (`journal.feeds.catch_up`).
+The cut is a Raft index, with its term, up to which the records contain all events, so that the member's Raft log can
+start there. It precedes the first fragment of every undecided large transaction, because fragments exist only in the
+Raft log. Nodes that are not members follow the journal through `journal.remote.follower` instead.
 
 Records are sent as the event log holds them, without decoding or encoding events. The receiver verifies the position,
 timestamp and hash chain of every event (`EventLog.append_record`), so a feed can lag but cannot deliver wrong data. Any
-member can serve a feed. TCP flow control limits the data in flight to a few hundred kilobytes. An idle feed sends a
-keepalive every second.
+member can serve a feed. TCP flow control limits the data in flight to a few hundred kilobytes.
 
 **The load on the serving member** is bounded, because its event loop also serves clients and the leader. One step sends
 `BATCH_BYTES` (or a single larger record) and takes one or two milliseconds if the events are small. The feed then
@@ -24,7 +23,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -32,12 +31,9 @@ import msgspec
 from journal.configuration import Configuration, Peer
 from journal.environment import Disk, Environment, WallClock
 from journal.errors import BorealError, CorruptData
-from journal.event import GENESIS_HASH, Event, chain_hash, decode_event
 from journal.feeds.base_transfer import BaseEnd, BasePiece, BaseSnapshotProvider, BaseWanted, read_base
 from journal.frames import read_frame, write_frame
 from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
-from journal.log.event_records import bodies_of
-from journal.log.segment import Record
 from journal.log.timelines import Timelines
 from journal.raft.transport import dial
 
@@ -46,15 +42,11 @@ logger = logging.getLogger(__name__)
 BATCH_BYTES = 64 << 10
 LOOP_SHARE = 0.25
 PAUSE_SECONDS_MIN = 0.001
-"""Shorter pauses are accumulated, because event loop timers are no more precise than this and a feed of the newest
-events should not wait for them.
-"""
+"""Shorter pauses are accumulated, because event loop timers are no more precise than this."""
 PAUSE_SECONDS_MAX = 0.1
 """Upper limit on a pause, in case the preceding step was itself delayed, for example by the host."""
 FEEDS_MAX = 64
-ALIVE_SECONDS = 1.0
 SILENCE_SECONDS_MAX = 5.0
-RETRY_SECONDS = 0.3
 _CUT_SECONDS_MAX = 1.0
 
 
@@ -63,8 +55,7 @@ class FeedRequest(msgspec.Struct, array_like=True):
 
     Attributes:
         position: The first position to send.
-        until_cut: If True, the feed ends with a `FeedCut`, which names the Raft entry after which the consumer can
-            resume Raft replication. Otherwise, it continues indefinitely.
+        until_cut: Always True. Earlier releases require the field.
         parts_known: Number of parts of the event at `position` that the consumer already has.
         base: The part of the base snapshot to send instead of events, if any.
         needs_tables: False if a base snapshot of only the system keys will do. It is a field of its own, which earlier
@@ -168,10 +159,6 @@ class FeedSource(Protocol):
         """Check whether this replica is the leader."""
         ...
 
-    async def applied(self, position: int) -> None:
-        """Wait until the event at `position` has been published to the subscribers."""
-        ...
-
     @property
     def disk(self) -> Disk:
         """Return the disk that holds the base snapshot."""
@@ -196,21 +183,14 @@ _decode_message = msgspec.msgpack.Decoder(FeedMessage).decode
 class _FeedWriter:
     """Sends one feed's messages, throttled to the feed's share of the event loop's time."""
 
-    def __init__(
-        self, writer: asyncio.StreamWriter, source: FeedSource, clock: WallClock, share: Callable[[], float]
-    ) -> None:
+    def __init__(self, writer: asyncio.StreamWriter, clock: WallClock, share: Callable[[], float]) -> None:
         self.writer = writer
-        self._source = source
         self._clock = clock
         self._share = share
         self._worked = 0.0
 
-    async def send(self, records: list[tuple[int, int, bytes]], began: float) -> None:
-        """Send the records collected since `began` (monotonic seconds), then yield to the event loop."""
-        await self.send_message(FeedRecords(records, self._source.closed_us), began)
-
-    async def send_message(self, message: FeedRecords | BasePiece, began: float) -> None:
-        """Send a message, then sleep long enough to keep the feed within its share of the event loop's time."""
+    async def send(self, message: FeedRecords | BasePiece, began: float) -> None:
+        """Send a message prepared since `began` (monotonic seconds), then sleep to keep the feed within its share."""
         write_frame(self.writer, _encode(message))
         self._worked += self._clock.monotonic() - began
         await self.writer.drain()
@@ -249,14 +229,12 @@ class FeedServer:
             await writer.drain()
             return
         self._count += 1
-        out = _FeedWriter(writer, self._source, self._clock, lambda: LOOP_SHARE / self._count)
+        out = _FeedWriter(writer, self._clock, lambda: LOOP_SHARE / self._count)
         try:
             if request.base is not BaseWanted.NOTHING:
                 await self._send_base(out, request.base)
-            elif request.until_cut:
-                await self._until_cut(out, request.position, request.parts_known)
             else:
-                await self._for_ever(out, request.position, request.parts_known)
+                await self._until_cut(out, request.position, request.parts_known)
         except (BorealError, IndexError) as error:  # the next events to send may have been removed
             logger.info("the feed to %s ended: %s", name, error)
         finally:
@@ -275,7 +253,7 @@ class FeedServer:
             return ""
         if request.position < first:
             return f"position {request.position} is not retained; the oldest is {first}"
-        if request.position > last + 1 and request.until_cut:
+        if request.position > last + 1:
             return f"position {request.position} is ahead of this member's, which is {last}"
         return ""
 
@@ -285,7 +263,7 @@ class FeedServer:
             async with source.base.lend() as directory:
                 began = self._clock.monotonic()
                 for piece in read_base(source.disk, directory):
-                    await out.send_message(piece, began)
+                    await out.send(piece, began)
                     began = self._clock.monotonic()
                 write_frame(out.writer, _encode(BaseEnd(source.events.beginning)))
         else:
@@ -305,18 +283,7 @@ class FeedServer:
         write_frame(out.writer, _encode(message))
         await out.writer.drain()
 
-    async def _for_ever(self, out: _FeedWriter, position: int, skip: int) -> None:
-        while not out.writer.is_closing():
-            try:
-                async with asyncio.timeout(ALIVE_SECONDS):
-                    await self._source.applied(position)
-            except TimeoutError:
-                await out.send([], self._clock.monotonic())
-                continue
-            position = await self._send(out, position, None, skip)
-            skip = 0
-
-    async def _send(self, out: _FeedWriter, position: int, index_max: int | None, skip: int) -> int:
+    async def _send(self, out: _FeedWriter, position: int, index_max: int, skip: int) -> int:
         """Send the available records from `position` on, except the first `skip` parts. Return the next position."""
         place: RecordBoundary | None = None
         while position <= self._source.frontier[0]:
@@ -333,19 +300,19 @@ class FeedServer:
                 position = last + is_complete
                 if size >= BATCH_BYTES:
                     break
-            await out.send(batch, began)
+            await out.send(FeedRecords(batch, self._source.closed_us), began)
             if not batch:
                 break
         return position
 
 
 def _records_until(
-    source: FeedSource, position: int, after: RecordBoundary | None, index_max: int | None
+    source: FeedSource, position: int, after: RecordBoundary | None, index_max: int
 ) -> Iterator[LocatedRecord]:
-    """Yield the records of published events from `position` on, up to Raft index `index_max` if given."""
+    """Yield the records of published events from `position` on, up to Raft index `index_max`."""
     end = source.frontier[0]
     for found in source.events.records(position, after, read_bytes=BATCH_BYTES):
-        if found.last > end or (index_max is not None and found.record.index > index_max):
+        if found.last > end or found.record.index > index_max:
             return
         yield found
 
@@ -365,20 +332,12 @@ class FeedClient:
         self._tls = tls
 
     async def open(
-        self,
-        peer: Peer,
-        position: int,
-        parts_known: int = 0,
-        *,
-        until_cut: bool,
-        base: BaseWanted = BaseWanted.NOTHING,
+        self, peer: Peer, position: int, parts_known: int = 0, *, base: BaseWanted = BaseWanted.NOTHING
     ) -> AsyncIterator[FeedMessage]:
-        """Request a peer's event log from `position` on, and yield a header followed by messages with records.
+        """Request a peer's event log from `position` on, and yield a header, messages with records, and a cut.
 
         Args:
             parts_known: Number of parts of the event at `position` that the caller already has.
-            until_cut: If True, end with a `FeedCut`, which names the Raft entry after which the caller can resume Raft
-                replication. Otherwise, continue indefinitely.
             base: The part of the base snapshot to yield instead of records, if any.
 
         Raises:
@@ -390,7 +349,7 @@ class FeedClient:
         try:
             needs_tables = base is not BaseWanted.SYSTEM_FILES
             wanted = base if needs_tables else BaseWanted.FILES
-            write_frame(writer, _encode(FeedRequest(position, until_cut, parts_known, wanted, needs_tables)))
+            write_frame(writer, _encode(FeedRequest(position, True, parts_known, wanted, needs_tables)))
             while True:
                 async with asyncio.timeout(SILENCE_SECONDS_MAX):
                     frame = await read_frame(reader)
@@ -406,63 +365,3 @@ class FeedClient:
             raise CorruptData(f"the feed of {peer.name} could not be decoded: {error}") from error
         finally:
             writer.close()
-
-
-async def follow_remote(
-    client: FeedClient,
-    peers: Iterable[Peer],
-    position: int,
-    hash_before: bytes = GENESIS_HASH,
-    *,
-    on_closed: Callable[[int], None] = lambda closed_us: None,
-) -> AsyncIterator[list[Event]]:
-    """Yield batches of events from `position` on, indefinitely, from any peer that serves the feed.
-
-    This is for non-voting nodes.
-
-    Args:
-        hash_before: The hash chain value at the previous position.
-        on_closed: Called with the sender's closed timestamp once all events up to it have been yielded.
-
-    Raises:
-        CorruptData: A peer sent events that do not continue the hash chain.
-        FeedRefused: No peer retains the position.
-    """
-    ring = list(peers)
-    refused = part = 0
-    while True:
-        peer = ring.pop(0)
-        ring.append(peer)
-        stream = client.open(peer, position, part, until_cut=False)
-        try:
-            async for message in stream:
-                refused = 0
-                if not isinstance(message, FeedRecords):
-                    continue
-                batch: list[Event] = []
-                for kind, index, payload in message.records:
-                    for own, body in bodies_of(peer.name, Record(0, kind, 0, index, 0, payload)):
-                        event = decode_event(body, hash_before, own)
-                        if event.position < position:
-                            continue  # the record starts before the requested position
-                        if chain_hash(hash_before, body) != own:
-                            raise CorruptData(f"the feed of {peer.name} breaks the hash chain at position {position}")
-                        if event.position != position:
-                            raise CorruptData(f"{peer.name} sent position {event.position}, expected {position}")
-                        hash_before = own
-                        position += not event.more
-                        part = event.part + 1 if event.more else 0
-                        batch.append(event)
-                if batch:
-                    yield batch
-                on_closed(message.closed_us)
-        except OSError as error:
-            logger.info("the feed from %s was interrupted: %s", peer.name, error)
-        except FeedRefused as error:
-            refused += 1
-            if refused > len(ring):
-                raise
-            logger.warning("%s", error)
-        finally:
-            await stream.aclose()  # type: ignore[attr-defined]
-        await asyncio.sleep(RETRY_SECONDS)

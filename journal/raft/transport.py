@@ -19,7 +19,7 @@ forwarding, snapshots and pickled utility messages are blocked. The transport ne
 beyond a buffer limit, messages are dropped and Raft retransmits them. With TLS contexts, both sides authenticate by
 certificate, and the name in the hello must appear in the certificate.
 
-A hello may instead request a feed of events (`journal.feeds.feed`). Such a connection carries nothing else, so
+A hello may instead request a feed (`journal.feeds.remote_feed`). Such a connection carries nothing else, so
 megabytes of history never delay a heartbeat, and TCP flow control limits the sender to the reader's pace.
 """
 

@@ -129,10 +129,6 @@ class Feeds:
         """Return whether this node is running and is the leader."""
         return self._lifetime.running and self._consensus.is_leader
 
-    async def applied(self, position: int) -> None:
-        """Wait until the event at `position` has been delivered to the subscribers."""
-        await self._applier.reached(position)
-
     def cut(self) -> Cut:
         """Return the Raft entry after which a member that has this node's events can resume Raft replication.
 

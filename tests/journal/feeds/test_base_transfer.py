@@ -139,7 +139,7 @@ def test_only_a_member_without_tables_gets_a_base_snapshot_without_tables() -> N
         (peer,) = [each for each in cluster.replicas[1].transport.peers if each.name == source.settings.name]
 
         async def names(wanted: BaseWanted) -> set[str]:
-            stream = client.open(peer, 1, until_cut=True, base=wanted)
+            stream = client.open(peer, 1, base=wanted)
             return {message.name async for message in stream if isinstance(message, BasePiece)}
 
         with pytest.raises(FeedRefused, match="has no tables"):

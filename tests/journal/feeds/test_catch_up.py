@@ -1,4 +1,4 @@
-"""Tests of catch-up through a feed, of non-voting feed consumers, and of membership changes.
+"""Tests of catch-up through a feed, and of membership changes.
 
 Goal: a member that lacks entries the others have compacted, or that starts with an empty disk, ends up with the same
 event log, even if it crashes on the way. A feed with tampered records is rejected. Membership changes are safe and
@@ -29,11 +29,11 @@ from journal.configuration import (
     encode_configuration,
 )
 from journal.errors import CorruptData, MemberRemoved, NodeFatal
-from journal.event import GENESIS_HASH, Event, Outcome, Proposal, Verdict
+from journal.event import Event, Outcome, Proposal, Verdict
 from journal.feeds import catch_up
 from journal.feeds.base_transfer import BaseWanted
 from journal.feeds.catch_up import CatchUp, CatchUpMarker, StillVoter, read_mark
-from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedRefused, follow_remote
+from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedRecords, FeedRefused
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.log.snapshot import save_snapshot
@@ -450,19 +450,29 @@ def test_configuration_changes_and_encoding() -> None:
 # ---- feeds ----
 
 
-def test_a_node_without_a_vote_follows_across_failures() -> None:
+async def fetch(client: FeedClient, peer: Peer, position: int, log: EventLog) -> list[Event]:
+    """Append a peer's feed from `position` on to `log`, which verifies it, and return the events."""
+    events: list[Event] = []
+    for message in [each async for each in client.open(peer, position)]:
+        if isinstance(message, FeedRecords):
+            assert message.closed_us > 0
+            for record in message.records:
+                events += log.append_record(peer.name, *record)
+    return events
+
+
+def test_a_feed_resumes_at_any_member_across_failures() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.followers()
         seen: list[Event] = []
-        closed: list[int] = []
+        copy = EventLog(SimulatedDisk(), "/copy", segment_bytes=64 << 10)
         client = FeedClient(simulated(SimulatedDisk()), "boreal", "storage-1")
         peers = [cluster.peer(number) for number in range(3)]
 
-        async def follow() -> None:
-            async for batch in follow_remote(client, peers, 1, on_closed=closed.append):
-                seen.extend(batch)
+        async def resume(number: int) -> None:
+            await cluster.replicas[number].applier.reached(leader.frontier.position)
+            seen.extend(await fetch(client, peers[number], copy.position + 1, copy))
 
-        task = asyncio.ensure_future(follow())
         leader = await cluster.leader()
         for txid in range(1, 30):
             await leader.submit(put(txid, 0, b"%d" % txid))
@@ -475,26 +485,20 @@ def test_a_node_without_a_vote_follows_across_failures() -> None:
                 await cluster.crash(number, Loss.EVERYTHING)
                 await cluster.commit(1000 + number)
                 await cluster.start(number)
+                await resume(number)
         last = await cluster.commit(2000)
-        for _ in range(100):
-            if seen and seen[-1].position == last.position and not seen[-1].more:
-                break
-            await asyncio.sleep(0.1)
+        await resume(0)
         original = [(event.position, event.part, event.hash) for event in leader.events.read(1)]
         assert [(event.position, event.part, event.hash) for event in seen] == original
-        assert max(closed) > 0
-        task.cancel()
+        assert seen[-1].previous_hash == original[-2][2]
 
-        # Start in the middle with the correct hash, then with a wrong hash, then at a position that is not retained.
-        middle = original[10]
-        stream = follow_remote(client, peers, middle[0] + 1, middle[2])
-        batch = await anext(stream)
-        assert (batch[0].position, batch[0].previous_hash) == (middle[0] + 1, middle[2])
-        await stream.aclose()  # type: ignore[attr-defined]
-        with pytest.raises(CorruptData, match="breaks the hash chain"):
-            await anext(follow_remote(client, peers, middle[0] + 1, GENESIS_HASH))
+        # Start at a position that does not continue the log, then at positions that the member does not have.
+        with pytest.raises(CorruptData):
+            await fetch(client, peers[0], 12, EventLog(SimulatedDisk(), "/empty", segment_bytes=64 << 10))
         with pytest.raises(FeedRefused, match="not retained"):
-            await anext(follow_remote(client, peers, 0))
+            await fetch(client, peers[0], 0, copy)
+        with pytest.raises(FeedRefused, match="is ahead"):
+            await fetch(client, peers[0], last.position + 2, copy)
 
     three(work, entry_bytes_max=64 << 10)
 

@@ -16,11 +16,13 @@ import pytest
 
 from journal.configuration import Peer
 from journal.event import Proposal
-from journal.feeds.remote_feed import FeedClient, follow_remote
+from journal.feeds.remote_feed import FeedClient
+from journal.log.event_log import EventLog
 from journal.raft.transport import PROTOCOL_VERSION, Hello, _encode, write_frame
 from journal.runtime.replica import Replica, ReplicaSettings
 from journal.runtime.simulated import SimulatedDisk
 from tests.journal.cluster import PREFIX, free_ports, put, run, simulated
+from tests.journal.feeds.test_catch_up import fetch
 from tests.journal.raft.test_transport import authority
 
 
@@ -64,8 +66,9 @@ def test_three_members_and_a_follower_over_tls(tmp_path: Path) -> None:
         assert large.committed
 
         _, client = contexts("storage-1")
-        feed = follow_remote(FeedClient(simulated(SimulatedDisk()), "boreal", "storage-1", client), peers, 1)
-        seen = [event.txid async for batch in _until(feed, 4) for event in batch if not event.more]
+        feeds = FeedClient(simulated(SimulatedDisk()), "boreal", "storage-1", client)
+        copy = EventLog(SimulatedDisk(), "/copy", segment_bytes=64 << 10)
+        seen = [event.txid for event in await fetch(feeds, peers[0], 1, copy) if not event.more]
         assert seen[:4] == [event.txid for event in replicas[0].events.read(1) if not event.more]
 
         # No data is sent without TLS, with another authority's certificate, or under another member's name.
@@ -88,14 +91,6 @@ def test_three_members_and_a_follower_over_tls(tmp_path: Path) -> None:
             await replica.stop()
 
     run(work())
-
-
-async def _until(feed, position):  # type: ignore[no-untyped-def]
-    async for batch in feed:
-        yield batch
-        if batch[-1].position >= position and not batch[-1].more:
-            await feed.aclose()
-            return
 
 
 def test_a_hello_is_bounded_in_time(monkeypatch: pytest.MonkeyPatch) -> None:

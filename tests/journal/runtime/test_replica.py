@@ -24,7 +24,6 @@ import pytest
 from journal.environment import Environment
 from journal.errors import BorealError, CorruptData
 from journal.event import FIRST_TABLE, Event, LockStrength, Outcome, Proposal, Verdict, Write
-from journal.feeds.feed import follow
 from journal.log.event_log import EventLog
 from journal.proposals.large_transaction import pack
 from journal.runtime.host import real_environment
@@ -309,7 +308,7 @@ def test_compaction_keeps_the_raft_log_small_and_restarts_work() -> None:
     run(work())
 
 
-def test_feed_follows_from_any_position() -> None:
+def test_a_reader_follows_the_event_log_until_the_replica_stops() -> None:
     async def work() -> None:
         replica, _ = await started(simulated(SimulatedDisk()))
         for number in range(1, 11):
@@ -317,8 +316,9 @@ def test_feed_follows_from_any_position() -> None:
         seen: list[int] = []
 
         async def consume() -> None:
-            async for batch in follow(replica.feeds, 4):
-                seen.extend(event.position for event in batch)
+            while True:
+                await replica.applier.reached(4 + len(seen))
+                seen.extend(event.position for event in replica.events.read(4 + len(seen)))
 
         task = asyncio.ensure_future(consume())
         await asyncio.sleep(0.01)
