@@ -75,11 +75,6 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
         """Return the names of the voting members."""
         return [member.name for member in self.members if member.voter]
 
-    @property
-    def learners(self) -> list[str]:
-        """Return the names of the non-voting members."""
-        return [member.name for member in self.members if not member.voter]
-
     def with_member(self, member: Member) -> Configuration:
         """Return a copy with `member` added, replacing any member of the same name."""
         return configuration_of([*(each for each in self.members if each.name != member.name), member])

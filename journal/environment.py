@@ -2,7 +2,7 @@
 
 Journal code never calls `time`, `random` or `os` directly. It receives an `Environment` instead. A real node uses
 `real_environment()`. Tests and the simulation substitute a `SimulatedDisk` and a manual clock
-(`journal/runtime/simulated.py`), so that a whole cluster can run in one process from a seed and lose its unsynced
+(`tests/journal/simulated.py`), so that a whole cluster can run in one process from a seed and lose its unsynced
 writes at any time.
 
 The disk interface makes only the weakest guarantees of real disks. Until `fsync` returns, writes may reach the disk in

@@ -38,14 +38,6 @@ from storage.catalog.type_oids import form_of, holds_labels, is_user_type
 CastContext = Literal["implicit", "assignment", "explicit", "i", "a", "e"]
 _RANK = {"implicit": 0, "assignment": 1, "explicit": 2, "i": 0, "a": 1, "e": 2}
 
-POLYMORPHIC_SIMPLE = frozenset(
-    {oids.ANYELEMENT, oids.ANYARRAY, oids.ANYNONARRAY, oids.ANYENUM, oids.ANYRANGE, oids.ANYMULTIRANGE}
-)
-POLYMORPHIC_COMMON = frozenset(
-    {oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLEARRAY, oids.ANYCOMPATIBLENONARRAY}
-    | {oids.ANYCOMPATIBLERANGE, oids.ANYCOMPATIBLEMULTIRANGE}
-)
-POLYMORPHIC = POLYMORPHIC_SIMPLE | POLYMORPHIC_COMMON
 _ANY_TYPE = frozenset({oids.ANY, oids.ANYELEMENT, oids.ANYCOMPATIBLE})
 _ANY_ARRAY = frozenset({oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY})
 _ANY_NONARRAY = frozenset({oids.ANYNONARRAY, oids.ANYCOMPATIBLENONARRAY})

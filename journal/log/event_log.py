@@ -535,16 +535,6 @@ class EventLog:
                         record, last, record.kind not in OPEN_KINDS, RecordBoundary(sequence, record.end, lsn)
                     )
 
-    def located(
-        self, position: int, after: RecordBoundary | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
-    ) -> Iterator[tuple[list[LocatedEvent], RecordBoundary]]:
-        """Yield (events with their LSNs, boundary after the record) for each record from `position` to the end.
-
-        The first record is the one that contains `position`. Pass a yielded boundary as `after` to resume there.
-        """
-        for found in self.records(position, after, read_bytes=read_bytes):
-            yield found.events(self._directory), found.place
-
     @property
     def lsn(self) -> int:
         """Write the queued events and return the LSN just past the last complete event."""

@@ -6,7 +6,7 @@ are allowed. Either every acknowledged row is present and correct and `boreal ve
 exit status that docs/guides/troubleshoot.md gives for the case and names the file.
 
 Power failures that lose writes before fsync need a disk that can lose them. Those tests run the node in this process on
-`journal.runtime.simulated.SimulatedDisk`.
+`tests.journal.simulated.SimulatedDisk`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from deploy.node.server import Node
 from journal.environment import Environment
 from journal.log.segment import HEADER_BYTES, Record, encode_record, scan
 from journal.runtime.host import SystemClock, SystemDisk, SystemNetwork
-from journal.runtime.simulated import Loss, SimulatedDisk
+from tests.journal.simulated import Loss, SimulatedDisk
 from tests.server import Server
 from tests.soak import soak
 

@@ -15,8 +15,8 @@ from journal.environment import Environment
 from journal.event import Event, Outcome, Proposal, Verdict
 from journal.runtime.host import SystemClock, SystemNetwork
 from journal.runtime.replica import Replica, ReplicaSettings
-from journal.runtime.simulated import Loss, SimulatedDisk
 from loadtest.target import free_port
+from tests.journal.simulated import Loss, SimulatedDisk
 
 PREFIX = b"\0\0\7\7\0\1"
 

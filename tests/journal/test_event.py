@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from journal.clock import ClockAhead, HybridClock
+from journal.clock import HybridClock
 from journal.errors import CorruptData, NodeFatal
 from journal.event import (
     GENESIS_HASH,
@@ -148,9 +148,3 @@ def test_clock_is_monotonic_and_follows_observed_timestamps() -> None:
     assert clock.now_us() == 9_001
     wall.now = 20_000
     assert clock.now_us() == 20_000
-    clock.check(20_000)
-    with pytest.raises(ClockAhead):
-        clock.check(20_001 + clock.ahead_us_max)
-    assert clock.uncertainty() is None
-    clock.error_bound_us = 10
-    assert clock.uncertainty() == (19_990, 20_010)

@@ -30,9 +30,9 @@ from journal.event import (
 )
 from journal.proposals.large_transaction import LargeTransaction
 from journal.runtime.replica import Replica, ReplicaSettings
-from journal.runtime.simulated import SimulatedDisk
 from journal.value_chunks import PIECE, ChunkAssembler, split_write
 from tests.journal.cluster import run, simulated
+from tests.journal.simulated import SimulatedDisk
 
 ENTRY_BYTES_MAX = 64
 INSERT = int(WriteKind.INSERT)

@@ -22,7 +22,7 @@ from journal.configuration import Peer
 from journal.environment import Environment
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.replica import Replica, ReplicaSettings
-from journal.runtime.simulated import Loss, SimulatedDisk, SimulatedSynchronizer
+from tests.journal.simulated import Loss, SimulatedDisk, SimulatedSynchronizer
 from tests.simulation.history import Trace
 from tests.simulation.loop import Process, SimulatedLoop
 from tests.simulation.network import SimulatedNetwork

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from journal.configuration import Change, Member
 from journal.event import Verdict
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss
+from tests.journal.simulated import Loss
 from tests.simulation.cluster import WITHOUT_DISK, Cluster, SimulatedNode
 
 if TYPE_CHECKING:

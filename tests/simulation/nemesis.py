@@ -14,7 +14,7 @@ from collections.abc import Callable
 from random import Random
 
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
-from journal.runtime.simulated import Loss
+from tests.journal.simulated import Loss
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.leadership import ambush, return_of_the_leader, transfer
 from tests.simulation.members import Operator, grow, replace

@@ -12,10 +12,10 @@ import shutil
 from collections.abc import Callable, Iterable
 from unittest.mock import patch
 
-from journal.runtime.simulated import Loss
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import KeyRange, RangeMap
 from storage.ranges.storage_node import StorageNode
+from tests.journal.simulated import Loss
 from tests.simulation.cluster import Cluster
 from tests.simulation.nemesis import FAULTS, Faults, Nemesis
 from tests.simulation.scale_out import JournalClientNode, ScaleOut

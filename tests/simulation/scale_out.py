@@ -39,13 +39,13 @@ from journal.event import Event, Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
 from journal.remote.client import EventsUnavailable
-from journal.runtime.simulated import Loss
 from storage.comparison import apply_all, differing_versions, miscounts
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import RangeMap
 from storage.ranges.storage_node import StorageNode
 from storage.view import StorageView
 from tests.indexes import index_differences
+from tests.journal.simulated import Loss
 from tests.simulation.cluster import EPOCH_US, Cluster, SimulatedNode
 from tests.simulation.gateway import serve_sql
 from tests.simulation.loop import Process

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from journal.event import EntryKind, Event, Proposal, WriteKind
-from journal.runtime.simulated import Loss
 from journal.settings import ReplicaSettings
+from tests.journal.simulated import Loss
 from tests.simulation.checks import check_logs
 from tests.simulation.cluster import REPLICA_SETTINGS, Cluster, SimulatedNode
 from tests.simulation.loop import Process, SimulatedLoop

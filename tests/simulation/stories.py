@@ -16,7 +16,7 @@ from pathlib import Path
 from random import Random
 
 from journal.configuration import Change
-from journal.runtime.simulated import Loss
+from tests.journal.simulated import Loss
 from tests.simulation.loop import SimulatedLoop
 from tests.simulation.members import Operator
 from tests.simulation.run import deterministic_world

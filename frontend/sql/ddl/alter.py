@@ -57,7 +57,6 @@ if TYPE_CHECKING:
 
 # The relation kinds that each action applies to.
 _TABLE = (Table,)
-_ANY_OWNED = (Table, View, Sequence, Index)
 _APPLIES: dict[str, tuple[type[Relation], ...]] = {
     "set default": (Table, View),
     "drop default": (Table, View),

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 COLUMNS_MAX = 1600
 SYSTEM_COLUMN_NAMES = frozenset({"ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"})
 _IDENTITY_TYPES = (oids.INT2, oids.INT4, oids.INT8)
-_TABLE_CONSTRAINTS = ("check", "primary key", "unique", "foreign key", "exclusion")
 
 
 class DefinedColumn(NamedTuple):

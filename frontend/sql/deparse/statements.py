@@ -2,7 +2,6 @@
 
     deparse_expression(tree)   like pg_get_expr: ((a > 1) AND (b = 'x'::text)); pretty: a > 1 AND b = 'x'::text
     deparse_query(tree)        like pg_get_viewdef, without line breaks or semicolon
-    deparse_type(tree)         like format_type: integer, character varying(10), timestamp(3) with time zone
 
 This is used to store defaults, checks, views and index expressions as text, and to show them in \\d. PostgreSQL prints
 an analyzed tree, whereas this module prints a syntax tree. The results of analysis (literal types, implicit casts,
@@ -19,7 +18,7 @@ from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.errors import SqlError
 from frontend.sql.deparse.expressions import PARENTHESISED_SYNTAX, ExpressionDeparser, qualified
 from frontend.sql.parser import ast
-from frontend.sql.parser.ast import Expression, FromItem, Select, Target, TypeName
+from frontend.sql.parser.ast import Expression, FromItem, Select, Target
 
 
 def relation(name: ast.RelationName) -> str:
@@ -336,16 +335,3 @@ def deparse_query(query: Select, *, pretty: bool = False) -> str:
 def deparse_row_statement(statement: ast.Statement, *, pretty: bool = False) -> str:
     """Format a query, INSERT, UPDATE, DELETE or MERGE. Raise 0A000 for any other statement."""
     return Deparser(pretty=pretty).row_statement(statement)
-
-
-def deparse_type(name: TypeName) -> str:
-    """Format a type name as format_type does."""
-    return Deparser().type_name(name)
-
-
-def deparse_index_element(element: ast.IndexElement, *, pretty: bool = False) -> str:
-    """Format an index column or expression as pg_get_indexdef does.
-
-    Expressions other than function calls are parenthesized.
-    """
-    return Deparser(pretty=pretty).index_element(element)

@@ -358,7 +358,6 @@ def jsonb_delete_index(document: str, index: int) -> str:
 
 
 _DELETE, _SET, _SET_EXISTING, _INSERT_BEFORE, _INSERT_AFTER = range(5)
-_MISSING = object()
 
 
 def _change(value: Any, path: list[str | None], level: int, operation: int, new: Any) -> Any:

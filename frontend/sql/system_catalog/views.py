@@ -88,9 +88,6 @@ def _pg_indexes(context: Context, objects: Objects) -> Iterator[Row]:
             yield (schema_name(catalog, table), table.name, item.name, None, index_definition(context, item))
 
 
-_TYPES = {21: "smallint", 23: "integer", 20: "bigint"}
-
-
 @rows_of("pg_catalog", "pg_sequences", from_catalog=False)
 def _pg_sequences(context: Context) -> Iterator[Row]:
     catalog = context.catalog

@@ -14,11 +14,10 @@ import pytest
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.errors import SqlError
 from frontend.sql.deparse.statements import (
+    Deparser,
     deparse_expression,
-    deparse_index_element,
     deparse_query,
     deparse_row_statement,
-    deparse_type,
 )
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import CreateIndex
@@ -137,7 +136,7 @@ def test_types_look_like_postgresql(checks: psycopg.Connection, text: str) -> No
     ).fetchone()
     checks.execute("drop table typed")
     assert row == (text,)
-    assert deparse_type(parse_type(text)) == text
+    assert Deparser().type_name(parse_type(text)) == text
 
 
 def test_quoting_agrees_with_postgresql(checks: psycopg.Connection) -> None:
@@ -158,7 +157,7 @@ def test_index_elements_look_like_postgresql(checks: psycopg.Connection) -> None
     ).fetchone()
     checks.execute(f"drop index {row[0].split()[2]}" if row else "")
     assert row is not None
-    printed = ", ".join(deparse_index_element(element) for element in statement.elements)
+    printed = ", ".join(Deparser().index_element(element) for element in statement.elements)
     assert row[0].endswith(f"USING btree ({printed})")
 
 

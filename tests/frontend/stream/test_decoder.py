@@ -110,7 +110,7 @@ class Journal:
     def parts(self, *, before_images: bool, large: bool = False) -> Iterator[Part]:
         """Yield all events as decoded parts. If `large` is set, use the code path for large events for all of them."""
         decoder = Decoder(self.view, 0, before_images=before_images)
-        events = (located for record, _ in self.log.located(1) for located in record)
+        events = (located for record in self.log.records(1) for located in record.events("log"))
         for _, group in groupby(events, lambda located: located.event.position):
             parts = list(group)
             if len(parts) > 1 or large or (whole := decoder.decode(parts[0])) is None:

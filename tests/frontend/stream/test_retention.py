@@ -21,8 +21,8 @@ from frontend.stream.retention import OldestNeededEvent, SlotRetention
 from frontend.stream.slots import Done, Slot, Slots
 from journal.event import Outcome, Verdict
 from journal.log.event_log import EventLog
-from journal.runtime.simulated import SimulatedDisk
 from tests.journal.log.test_event_log import filled
+from tests.journal.simulated import SimulatedDisk
 from tests.server import Server
 
 HOUR_US = 3_600_000_000
@@ -44,7 +44,7 @@ class SomeSlots:
 
 def located(log: EventLog) -> list[OldestNeededEvent]:
     """Return the start LSN and the commit timestamp of each event."""
-    found = [each for events, _ in log.located(1) for each in events]
+    found = [each for record in log.records(1) for each in record.events("log")]
     return [OldestNeededEvent(each.lsn, each.event.commit_ts) for each in found]
 
 

@@ -35,10 +35,10 @@ from journal.log.event_log import EventLog
 from journal.log.event_segments import begin_log
 from journal.log.lookup import lsn_of
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import Cluster, put, run
 from tests.journal.feeds.test_catch_up import BIG, Change, change, compact, member_of
 from tests.journal.log.test_event_log import DIRECTORY, append, filled
+from tests.journal.simulated import Loss, SimulatedDisk
 from tests.soak import soak
 
 FILES = {"000001.sst": Random(1).randbytes(900_000), "CURRENT": b"MANIFEST", "LOCK": b""}

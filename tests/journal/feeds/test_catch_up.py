@@ -39,8 +39,8 @@ from journal.log.raft_log import RaftLog
 from journal.log.snapshot import save_snapshot
 from journal.log.timelines import Timelines
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import PREFIX, Cluster, put, run, simulated, three
+from tests.journal.simulated import Loss, SimulatedDisk
 from tests.stopwatch import stopwatch
 
 BIG = b"x" * 60_000
@@ -425,7 +425,7 @@ def test_voter_that_lost_its_disk_cannot_rejoin_directly() -> None:
 def test_configuration_changes_and_encoding() -> None:
     one, two = Member("a", "h", 1), Member("b", "h", 2, False, True)
     configuration = configuration_of([two, one])
-    assert (configuration.voters, configuration.learners) == (["a"], ["b"])
+    assert (configuration.voters, [each.name for each in configuration.members if not each.voter]) == (["a"], ["b"])
     assert decode_configuration(encode_configuration(configuration)) == configuration
     promoted = changed(configuration, Change.PROMOTE, two, "a", (3, 4), 77)
     assert isinstance(promoted, Configuration)

@@ -20,7 +20,7 @@ from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, encode_writes
 from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
-from journal.runtime.simulated import Loss, SimulatedDisk
+from tests.journal.simulated import Loss, SimulatedDisk
 
 DIRECTORY = "/data/events"
 SEGMENT = f"{DIRECTORY}/events-0000000001.log"
@@ -345,7 +345,7 @@ def test_compressed_records_have_the_same_content_in_less_space() -> None:
     for log in (plain, packed):
         assert max(log.verify()) == log.position
     said = [
-        [[(each.event.hash, each.lsn, each.end_lsn) for each in located] for located, _ in log.located(1)]
+        [[(each.event.hash, each.lsn, each.end_lsn) for each in record.events("log")] for record in log.records(1)]
         for log in (plain, packed)
     ]
     assert said[0] == said[1]

@@ -25,10 +25,10 @@ from journal.log.event_log import EventLog
 from journal.log.lookup import lsn_of, position_after, position_at_lsn
 from journal.runtime.host import SystemDisk
 from journal.runtime.replica import TransactionStatus
-from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import SMALL, put, run, simulated
 from tests.journal.log.test_event_log import DIRECTORY, append, append_large, filled, opened, positions
 from tests.journal.runtime.test_replica import started
+from tests.journal.simulated import Loss, SimulatedDisk
 
 
 def test_removal_moves_the_log_start_and_leaves_the_rest_unchanged() -> None:

@@ -22,8 +22,8 @@ from journal.log.fsync import (
     synchronizer_for,
 )
 from journal.runtime.host import SystemDisk
-from journal.runtime.simulated import SimulatedDisk
 from journal.system import KernelSynchronizer
+from tests.journal.simulated import SimulatedDisk
 
 
 async def synchronize(synchronizer: Synchronizer, file: Any, *, may_block: bool = False) -> OSError | None:

@@ -16,8 +16,8 @@ from journal.log import event_log, event_segments
 from journal.log.event_log import FIRST_LSN, EventLog, LocatedEvent
 from journal.log.event_records import EVENT_PREFIX_BYTES, bodies_of
 from journal.log.lookup import lsn_of, position_after, position_at_lsn
-from journal.runtime.simulated import SimulatedDisk
 from tests.journal.log.test_event_log import DIRECTORY, append, event, filled, opened
+from tests.journal.simulated import SimulatedDisk
 
 
 def starts(log: EventLog) -> dict[int, int]:

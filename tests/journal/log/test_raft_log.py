@@ -3,7 +3,7 @@
 Goal: durable data is never lost or changed undetected. Repeated appends are idempotent. A torn tail is truncated, and
 corruption is reported with its location.
 
-Method: a simulated disk (`journal.runtime.simulated`) loses unsynced sectors, flips bits and fails writes. A list
+Method: a simulated disk (`tests.journal.simulated`) loses unsynced sectors, flips bits and fails writes. A list
 serves as the model of the log, with crashes at random points.
 """
 
@@ -21,7 +21,7 @@ from journal.errors import CorruptData, NodeFatal
 from journal.event import UnknownFormat
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import SystemDisk
-from journal.runtime.simulated import Loss, SimulatedDisk, SimulatedFile
+from tests.journal.simulated import Loss, SimulatedDisk, SimulatedFile
 
 DIRECTORY = "/data/raft"
 SEGMENT = f"{DIRECTORY}/raft-0000000001.log"

@@ -7,8 +7,8 @@ import asyncio
 from journal.event import Verdict
 from journal.proposals.group_commit import GroupCommit, Wait, group_commit_for
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import SimulatedDisk
 from tests.journal.cluster import SMALL, put, run, simulated
+from tests.journal.simulated import SimulatedDisk
 
 
 class Seconds:

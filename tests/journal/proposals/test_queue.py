@@ -17,8 +17,8 @@ import pytest
 from journal.event import Outcome, Verdict, encode_proposal
 from journal.proposals.pending import Waiting
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import SimulatedDisk
 from tests.journal.cluster import SMALL, put, run, simulated
+from tests.journal.simulated import SimulatedDisk
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from journal.errors import CorruptData, NodeFatal
 from journal.proposals.transaction_ids import BLOCK_MAX, IdMark, TransactionIds, node_of_transaction
-from journal.runtime.simulated import Loss, SimulatedDisk
+from tests.journal.simulated import Loss, SimulatedDisk
 from tests.journal.test_event import Wall
 
 

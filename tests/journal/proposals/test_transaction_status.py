@@ -23,8 +23,8 @@ from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from journal.raft.messages import Forward
 from journal.runtime.host import SystemClock, SystemNetwork
 from journal.runtime.replica import Replica, ReplicaSettings, TransactionStatus
-from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import Cluster, put, run, three
+from tests.journal.simulated import Loss, SimulatedDisk
 
 COMMITTED, ABORTED = TransactionStatus.COMMITTED, TransactionStatus.ABORTED
 PENDING, UNKNOWN = TransactionStatus.PENDING, TransactionStatus.UNKNOWN

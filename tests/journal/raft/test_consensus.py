@@ -24,7 +24,7 @@ from journal.raft.consensus import Consensus
 from journal.raft.replication import Timing
 from journal.raft.transport import Message, PeerTransport
 from journal.runtime.host import SystemNetwork
-from journal.runtime.simulated import ManualClock, SimulatedDisk
+from tests.journal.simulated import ManualClock, SimulatedDisk
 
 TIMING = Timing(0.1, 0.6, 1.2)
 NAMES = ("a", "b", "c")

@@ -16,8 +16,8 @@ import pytest
 from journal.event import Outcome, Proposal, Verdict
 from journal.raft.transport import Message
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss
 from tests.journal.cluster import PREFIX, Cluster, put, three
+from tests.journal.simulated import Loss
 from tests.stopwatch import stopwatch
 
 DEFAULT_TIMING = {"heartbeat_seconds": 0.1, "election_seconds_min": 0.6, "election_seconds_max": 1.2}

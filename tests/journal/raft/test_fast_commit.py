@@ -12,9 +12,9 @@ import asyncio
 
 from journal.event import Outcome, Verdict
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss
 from tests.journal.cluster import Cluster, put, three
 from tests.journal.reads.test_strong_reads import barrier
+from tests.journal.simulated import Loss
 
 
 def hold_acknowledgements(replica: Replica) -> list[bool]:

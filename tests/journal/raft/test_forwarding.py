@@ -23,9 +23,9 @@ from journal.proposals.pending import Waiting
 from journal.raft.forwarding import Forwarder, unpack
 from journal.raft.messages import Forward, Refusal, SideMessage
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss
 from journal.settings import ReplicaSettings
 from tests.journal.cluster import PREFIX, Cluster, put, run, three
+from tests.journal.simulated import Loss
 
 
 def test_follower_delivers_events_to_subscribers_before_verdicts() -> None:

@@ -21,9 +21,9 @@ from journal.errors import CorruptData, MemberRemoved, NodeFatal
 from journal.raft.identity import Identities
 from journal.raft.transport import TurnedAway
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import Cluster, run, three
 from tests.journal.feeds.test_catch_up import change, member_of
+from tests.journal.simulated import Loss, SimulatedDisk
 
 
 def test_identities_are_remembered_until_they_are_forgotten() -> None:

@@ -19,8 +19,8 @@ import pytest
 from journal.environment import DiskFile
 from journal.event import Verdict
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss
 from tests.journal.cluster import Cluster, put, three
+from tests.journal.simulated import Loss
 
 
 class HeldSynchronizer:

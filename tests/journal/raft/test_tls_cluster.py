@@ -20,10 +20,10 @@ from journal.feeds.remote_feed import FeedClient
 from journal.log.event_log import EventLog
 from journal.raft.transport import PROTOCOL_VERSION, Hello, _encode, write_frame
 from journal.runtime.replica import Replica, ReplicaSettings
-from journal.runtime.simulated import SimulatedDisk
 from tests.journal.cluster import PREFIX, free_ports, put, run, simulated
 from tests.journal.feeds.test_catch_up import fetch
 from tests.journal.raft.test_transport import authority
+from tests.journal.simulated import SimulatedDisk
 
 
 def test_three_members_and_a_follower_over_tls(tmp_path: Path) -> None:

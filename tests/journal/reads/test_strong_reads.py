@@ -17,8 +17,8 @@ from journal.raft.messages import ReadRequest
 from journal.reads.closed_timestamp import ClosedTimestamp
 from journal.runtime.host import KernelClockError, _Timex
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import SMALL, Cluster, put, run, simulated, three
+from tests.journal.simulated import Loss, SimulatedDisk
 from tests.stopwatch import stopwatch
 
 

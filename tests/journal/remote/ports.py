@@ -22,8 +22,8 @@ from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
 from journal.runtime.host import SystemClock
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss, SimulatedDisk
 from tests.journal.cluster import Cluster, Gates, run
+from tests.journal.simulated import Loss, SimulatedDisk
 
 
 class PortCluster(Cluster):

@@ -21,9 +21,9 @@ from journal.remote import client as client_module
 from journal.remote import commits, feed_server, links, messages, port
 from journal.remote.client import EventsUnavailable, JournalClient
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import SimulatedDisk
 from tests.journal.cluster import PREFIX, View, put
 from tests.journal.remote.ports import PortCluster, with_ports
+from tests.journal.simulated import SimulatedDisk
 
 SYSTEM = b"\0\0\0\1\0\0"
 REGIONS = {0: "east", 1: "west", 2: "north"}

@@ -18,10 +18,10 @@ from journal.configuration import Change
 from journal.errors import NodeFatal
 from journal.event import Outcome, Proposal, Verdict
 from journal.runtime.replica import Replica
-from journal.runtime.simulated import Loss
 from tests.journal.cluster import PREFIX, Cluster, put, run
 from tests.journal.feeds.test_catch_up import member_of
 from tests.journal.reads.test_strong_reads import barrier
+from tests.journal.simulated import Loss
 
 SEEDS = range(40) if os.environ.get("TEST_SOAK") else range(1)
 

@@ -28,10 +28,10 @@ from journal.log.event_log import EventLog
 from journal.proposals.large_transaction import pack
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings, TransactionStatus
-from journal.runtime.simulated import Loss, SimulatedDisk
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, run, simulated, three
+from tests.journal.simulated import Loss, SimulatedDisk
 
 
 async def started(environment: Environment, settings: ReplicaSettings = SMALL) -> tuple[Replica, View]:

@@ -93,7 +93,7 @@ def test_lookups_and_records_equal_the_members_before_and_after_a_removal() -> N
         await commit_large(client, 1000)
         await commit(client, range(101, 201))
         own = cluster.replicas[0].events
-        events = [each for located, _ in own.located(1) for each in located]
+        events = [each for record in own.records(1) for each in record.events("log")]
         await waiting.call(compare, own, log, events)
         own.remove_before(own.beginnings()[0])
         assert log.first_position == 1 < own.first_position
@@ -120,7 +120,7 @@ def test_new_events_get_the_members_lsns_and_cost_no_request_each() -> None:
             while not received or received[-1].event.position < log.position:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
             await commit_large(client, first * 10)
-        own = [each for located, _ in cluster.replicas[0].events.located(11) for each in located]
+        own = [each for record in cluster.replicas[0].events.records(11) for each in record.events("log")]
         expected = [each for each in own if each.event.position > 10 and not (each.event.more or each.event.part)]
         assert [(each.event.position, *each[1:]) for each in received] == [
             (each.event.position, *each[1:]) for each in expected
