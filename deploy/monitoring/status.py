@@ -19,9 +19,6 @@ from storage.ranges.reports import Overview
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-CLUSTER_STATUS = "cluster status"
-"""The kind of request for a member's `ClusterStatus`. Its body is 0."""
-
 
 class MemberStatus(msgspec.Struct, kw_only=True):
     """One member, as seen by the reporting node.

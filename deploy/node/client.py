@@ -10,18 +10,19 @@ from collections.abc import Callable
 from pathlib import Path
 
 from deploy.data.view_consumer import WRITE_BEHIND_SECONDS
-from deploy.monitoring.status import CLUSTER_STATUS, ClusterStatus, NodeStatus
+from deploy.monitoring.status import ClusterStatus, NodeStatus
 from deploy.node.context import naming
-from deploy.node.journal_part import JournalPart
+from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
 from frontend.stream.retention import ask_needed_us
 from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.event import Proposal, Verdict, Write
-from journal.proposals.transaction_ids import TRANSACTION_ID
 from journal.raft.listener import PeerListener
-from journal.remote.channel import Body, Endpoint
+from journal.remote.channel import Endpoint, Kind, Result
 from journal.remote.client import JournalClient
-from storage.ranges.reports import OVERVIEW, Overview
+from journal.remote.messages import TRANSACTION_ID
+from storage.ranges.read_requests import OVERVIEW
+from storage.ranges.reports import Overview
 from storage.ranges.system_view import fetch_system_keys
 from storage.view import Seed, StorageView
 
@@ -109,7 +110,7 @@ class Client(JournalPart):
 
     async def commit(self, writes: list[Write]) -> Verdict:
         """Commit writes to system keys, as of this node's frontier. Raises ConnectionError."""
-        txid = await self.client.call(TRANSACTION_ID, 0, int)
+        txid = await self.client.call(TRANSACTION_ID, 0)
         return await self.client.submit(Proposal(txid, self.view.snapshot, writes))
 
     async def horizon(self) -> int:
@@ -134,17 +135,17 @@ class Client(JournalPart):
 
     async def fetch_ranges(self) -> Overview | None:
         """Return the key ranges and the state of the storage nodes, or None if no member answers."""
-        return await self._ask_member(OVERVIEW, Overview)
+        return await self._ask_member(OVERVIEW)
 
     async def fetch_cluster(self) -> ClusterStatus | None:
         """Return the state of all members, or None if no member answers."""
-        return await self._ask_member(CLUSTER_STATUS, ClusterStatus)
+        return await self._ask_member(CLUSTER_STATUS)
 
-    async def _ask_member(self, kind: str, reply_type: type[Body]) -> Body | None:
+    async def _ask_member(self, kind: Kind[int, Result]) -> Result | None:
         channel = self.client.channel
         if channel is not None and self.client.has_quorum:
             with contextlib.suppress(ConnectionError):
-                return await channel.call(kind, 0, reply_type)
+                return await channel.call(kind, 0)
         return None
 
     def describe(self, status: NodeStatus) -> None:

@@ -19,8 +19,7 @@ from frontend.gateway.region import Region
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
-from journal.proposals.transaction_ids import TRANSACTION_ID
-from journal.remote.gateway_services import SQL_MEMBERS
+from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
 from storage.ranges.gateway_view import GatewayView
 from storage.ranges.remote_log import RemoteEventLog
 from storage.view import Seed, StorageView
@@ -50,7 +49,7 @@ class GatewayClient(Client):
         client.subscribe(self.remote.apply, view.frontier.position, commit_ts=view.frontier.commit_ts, rows=False)
         self.log = RemoteEventLog(client)
         self.lease = NodeLease(view, client, context.environment.clock, self.name, self.address, self.config.region)
-        await self.lease.acquire(partial(client.call, TRANSACTION_ID, 0, int))
+        await self.lease.acquire(partial(client.call, TRANSACTION_ID, 0))
         context.closing.push_async_callback(self._release)
         await self.log.start()
 
@@ -134,7 +133,7 @@ class GatewaySql(SqlPart):
         """Find the region's lock manager, and wait up to `join_seconds` for the storage nodes."""
         members: dict[str, Peer] = {}
         with contextlib.suppress(ConnectionError):  # those members also connect to this gateway
-            members = await self._part.client.call(SQL_MEMBERS, self.config.region, dict[str, Peer])
+            members = await self._part.client.call(SQL_MEMBERS, self.config.region)
         await asyncio.gather(self.gateway.region.join(members), self._find_storage())
 
     async def _find_storage(self) -> None:

@@ -8,8 +8,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from deploy.monitoring.status import ClusterStatus
 from deploy.node.context import NodeContext
 from deploy.node.readiness import Readiness
+from journal.remote.channel import Kind
 from storage.maintenance import maintain
 from storage.store import NEWEST
 
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
     from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
+
+CLUSTER_STATUS = Kind[int, ClusterStatus]("cluster status")
 
 
 class JournalPart(ABC):

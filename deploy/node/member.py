@@ -26,7 +26,7 @@ from deploy.data.retention import Limits, Retention
 from deploy.data.space_recovery import SpaceRecovery
 from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
 from deploy.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
-from deploy.monitoring.status import CLUSTER_STATUS, ClusterStatus, NodeStatus, cluster_status, utc_text
+from deploy.monitoring.status import ClusterStatus, NodeStatus, cluster_status, utc_text
 from deploy.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.configuration import Peer
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     pass
 
 from deploy.node.context import HOUR_US, naming
-from deploy.node.journal_part import JournalPart
+from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
 
 if TYPE_CHECKING:
     pass
@@ -131,7 +131,7 @@ class Member(JournalPart):
         self.gateway_services = GatewayServices(replica, endpoint)
         context.closing.push_async_callback(endpoint.close)
         serve_system_keys(endpoint, view)
-        endpoint.serve(CLUSTER_STATUS, int, lambda channel, _, reply: reply(self._cluster_status()))
+        endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(self._cluster_status()))
         limits = PlacementLimits(config.range_bytes_max, config.range_replicas, config.replica_lost_seconds)
         self.placer = Placer(
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits

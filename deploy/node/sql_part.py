@@ -64,6 +64,7 @@ from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ServerTls
 from journal.configuration import Peer
 from journal.proposals.transaction_ids import TransactionIds
+from journal.remote.channel import Kind
 from journal.remote.gateway_services import JOB_LEASE_SECONDS, JobLease
 from storage.catalog.objects import Locale
 from storage.local.write_spill import Overflow
@@ -83,7 +84,7 @@ SEQUENCE_SECONDS_MAX = 1.0
 USAGE_SECONDS_MAX = 10.0
 """The same for a stateless gateway, whose usage records are lost unless the journal gets them."""
 SLICE_MS_MIN = 0.5
-_CANCEL = "cancel request"
+_CANCEL = Kind[bytes, bool]("cancel request")
 
 
 class SqlPart(ABC):
@@ -122,7 +123,7 @@ class SqlPart(ABC):
         if journal.endpoint is not None:
             self._job_lease = JobLease(journal.endpoint, self._job_grantor)
             self.registry.forward = self._forward_cancel
-            gateway.region.serve(_CANCEL, bytes, lambda link, key, reply: reply(self.registry.forwarded(key)))
+            gateway.region.serve(_CANCEL, lambda link, key, reply: reply(self.registry.forwarded(key)))
             context.closing.callback(gateway.region.leave)
 
     def leads(self) -> bool:
@@ -149,7 +150,7 @@ class SqlPart(ABC):
             if not any(replies.values()):
                 self.cancel_elsewhere(key)
 
-        self.gateway.region.ask_all(_CANCEL, key, bool, answered, seconds_max=ANSWER_SECONDS_MAX, is_final=bool)
+        self.gateway.region.ask_all(_CANCEL, key, answered, seconds_max=ANSWER_SECONDS_MAX, is_final=bool)
 
     @abstractmethod
     def _keep_conflicts_since(self, snapshot: int) -> None:

@@ -20,9 +20,7 @@ import msgspec
 
 from frontend.access.memberships import LoggedIn
 from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
-from journal.remote.channel import Channel, Reply
-
-_LOGINS = "logins"
+from journal.remote.channel import Channel, Kind, Reply
 
 
 class _Request(msgspec.Struct, array_like=True):
@@ -30,6 +28,9 @@ class _Request(msgspec.Struct, array_like=True):
     ticket: int
     with_streams: bool
     node: str
+
+
+_LOGINS = Kind[_Request, list[LoggedIn]]("logins")
 
 
 class ConnectionLimits:
@@ -44,7 +45,7 @@ class ConnectionLimits:
         self._logins = logins
         self._clock = 0
         self._undecided: dict[object, int] = {}  # tickets by session
-        region.serve(_LOGINS, _Request, self._answer)
+        region.serve(_LOGINS, self._answer)
 
     def count(self, session: object, done: Callable[[list[LoggedIn]], None], *, with_streams: bool) -> None:
         """Call `done` with the logins that precede a session which has just been opened on this node.
@@ -62,7 +63,7 @@ class ConnectionLimits:
                 asyncio.get_running_loop().call_soon(self._undecided.pop, session)
 
         request = _Request(login, self._clock, with_streams, self._region.name)
-        self._region.ask_all(_LOGINS, request, list[LoggedIn], answered, seconds_max=ANSWER_SECONDS_MAX)
+        self._region.ask_all(_LOGINS, request, answered, seconds_max=ANSWER_SECONDS_MAX)
 
     def _answer(self, link: Channel, request: _Request, reply: Reply) -> None:
         self._clock = max(self._clock, request.ticket)

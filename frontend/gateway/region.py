@@ -1,7 +1,7 @@
 """The SQL nodes of this node's region: which of them are alive, and requests between their gateways.
 
-    region.serve("sessions", int, lambda link, database, reply: reply(rows_of(database)))    once, on every node
-    region.ask_all("sessions", database, list[Row], done)        done({node name: rows}), from the nodes that answer
+    region.serve(SESSIONS, lambda link, database, reply: reply(rows_of(database)))    once, on every node
+    region.ask_all(SESSIONS, database, done)        done({node name: rows}), from the nodes that answer
 
 `region.links` has a channel (`journal.remote.channel`) to every other live node. It is empty on a single node, so
 callers skip all of this with `if region.links`. A session waits for answers with
@@ -24,12 +24,12 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeVar
+from typing import Any
 
 import msgspec
 
 from journal.configuration import Peer
-from journal.remote.channel import SILENT_SECONDS, Channel, Endpoint, Reply
+from journal.remote.channel import SILENT_SECONDS, Body, Channel, Endpoint, Kind, Reply, Result
 
 ANSWER_SECONDS_MAX = 2.0
 """How long a statement or a login waits for a node that it can do without."""
@@ -46,11 +46,8 @@ PROBES_MAX = 5
 
 _NEVER_US = 1 << 62
 _RETRY_SECONDS = 0.05
-_STATE, _LEAVE = "node state", "leave region"
 
 logger = logging.getLogger(__name__)
-
-Body = TypeVar("Body")
 
 
 class _State(msgspec.Struct, array_like=True):
@@ -66,6 +63,10 @@ class _State(msgspec.Struct, array_like=True):
     started_us: int
     since_us: int
     linked: dict[str, Peer] = {}
+
+
+_STATE = Kind[_State, _State]("node state")
+_LEAVE = Kind[_State, None]("leave region")
 
 
 class Region:
@@ -112,8 +113,8 @@ class Region:
         self._quorum_at = monotonic()
         self._has_left = False
         self._probe_timer: asyncio.TimerHandle | None = None
-        self.serve(_STATE, _State, self._on_state)
-        self.serve(_LEAVE, _State, self._on_leave)
+        self.serve(_STATE, self._on_state)
+        self.serve(_LEAVE, self._on_leave)
 
     @property
     def is_alone(self) -> bool:
@@ -122,20 +123,19 @@ class Region:
 
     # ── requests ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def serve(self, kind: str, body_type: type[Body], handler: Callable[[Channel, Body, Reply], None]) -> None:
+    def serve(self, kind: Kind[Body, Any], handler: Callable[[Channel, Body, Reply], None]) -> None:
         """Register the handler for one kind of message. It runs on the event loop, and must not block or raise."""
         if self._endpoint is not None:
-            self._endpoint.serve(kind, body_type, handler)
+            self._endpoint.serve(kind, handler)
 
     def ask_all(
         self,
-        kind: str,
-        body: object,
-        reply_type: type[Body],
-        done: Callable[[dict[str, Body]], None],
+        kind: Kind[Body, Result],
+        body: Body,
+        done: Callable[[dict[str, Result]], None],
         *,
         seconds_max: float | None = None,
-        is_final: Callable[[Body], bool] = lambda reply: False,
+        is_final: Callable[[Result], bool] = lambda reply: False,
     ) -> None:
         """Send a request to all other live nodes, and call `done` with the replies by node name.
 
@@ -145,7 +145,7 @@ class Region:
             seconds_max: Leave out the nodes that have not replied after this time.
             is_final: Checks whether a reply makes the remaining ones unnecessary.
         """
-        replies: dict[str, Body] = {}
+        replies: dict[str, Result] = {}
         awaited: dict[Channel, int] = {}
         if not self.links:
             done(replies)
@@ -158,7 +158,7 @@ class Region:
                 link.forget(number)
             done(replies)
 
-        def replied(name: str, link: Channel, reply: Body | None) -> None:
+        def replied(name: str, link: Channel, reply: Result | None) -> None:
             del awaited[link]
             if reply is not None:
                 replies[name] = reply
@@ -167,7 +167,7 @@ class Region:
 
         timer = None if seconds_max is None else asyncio.get_running_loop().call_later(seconds_max, finish)
         for name, link in self.links.items():
-            awaited[link] = link.request(kind, body, reply_type, partial(replied, name, link))
+            awaited[link] = link.request(kind, body, partial(replied, name, link))
 
     # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -236,7 +236,7 @@ class Region:
             channel = await self._endpoint.connect(peer)
             while state is None and not channel.is_closed and self._monotonic() < deadline:
                 try:
-                    state = await channel.call(_STATE, self._own, _State)
+                    state = await channel.call(_STATE, self._own)
                 except ConnectionError:  # it accepts channels before it has a gateway
                     await asyncio.sleep(_RETRY_SECONDS)
             if state is not None:

@@ -181,8 +181,8 @@ class RegionLocks:
         self._monotonic = monotonic
         self._numbers = count(region.wall_us())  # so that a restarted node does not reuse numbers
         self._peers: dict[Channel, _Peer] = {}
-        region.serve(TAKE, Take, self._on_message)
-        region.serve(RELEASE, Release, self._on_message)
+        region.serve(TAKE, self._on_message)
+        region.serve(RELEASE, self._on_message)
 
     def table_for(self, requester: Requester) -> LockTable:
         """Return the lock table for a transaction that begins now."""

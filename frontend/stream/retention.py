@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from frontend.stream.slots import Slots
 from journal.errors import BorealError
+from journal.remote.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
@@ -38,7 +39,7 @@ Status = Literal["reserved", "extended", "unreserved", "lost"]
 """
 
 
-_NEEDED = "slots.needed"
+_NEEDED = Kind[bool, int]("slots.needed")
 
 FOUND_MAX = 2000
 """Size of the LSN-to-event cache. It exceeds the maximum number of slots."""
@@ -93,7 +94,7 @@ class SlotRetention:
 
     def serve(self, endpoint: Endpoint) -> None:
         """Answer `ask_needed_us` on a journal member's endpoint."""
-        endpoint.serve(_NEEDED, bool, lambda _channel, _body, reply: reply(self.needed_us()))
+        endpoint.serve(_NEEDED, lambda _channel, _body, reply: reply(self.needed_us()))
 
     def invalidate_lagging(self, now_us: int) -> None:
         """Invalidate the slots that lag beyond both the byte limit and the retention period.
@@ -157,14 +158,14 @@ class SlotRetention:
         return needed
 
 
-async def ask_needed_us(call: Callable[[str, object, type[int]], Awaitable[int]]) -> int:
+async def ask_needed_us(call: Callable[[Kind[bool, int], bool], Awaitable[int]]) -> int:
     """Return `SlotRetention.needed_us` of this node's journal member, or 0 (keep everything) if it does not answer.
 
     Args:
         call: `JournalClient.call`.
     """
     try:
-        return await call(_NEEDED, True, int)
+        return await call(_NEEDED, True)
     except (OSError, BorealError):
         return 0
 

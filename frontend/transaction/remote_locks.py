@@ -40,11 +40,9 @@ from frontend.transaction.locks import (
     Waiter,
     strength_of,
 )
+from journal.remote.channel import Channel, Kind
 from storage.catalog.objects import is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
-
-TAKE, RELEASE = "take locks", "release locks"
-"""The kinds of messages to the lock manager."""
 
 STRENGTH_MASK = 7
 PROBE, WRITTEN, LISTS_LOCKED, QUEUES, AWAITED = 8, 16, 32, 64, 128
@@ -112,18 +110,8 @@ class Release(msgspec.Struct, array_like=True):
     weakened: list[Request] = []
 
 
-class ManagerLink(Protocol):
-    """The part of `journal.remote.channel.Channel` that reaches the lock manager."""
-
-    is_closed: bool
-
-    def send(self, kind: str, body: object) -> None: ...
-
-    def request(
-        self, kind: str, body: object, reply_type: type[Answer], done: Callable[[Answer | None], None]
-    ) -> int: ...
-
-    def forget(self, number: int) -> None: ...
+TAKE = Kind[Take, Answer]("take locks")
+RELEASE = Kind[Release, None]("release locks")
 
 
 class Frontier(Protocol):
@@ -169,7 +157,7 @@ class RemoteLocks(LockTable):
     )  # fmt: skip
 
     def __init__(
-        self, link: ManagerLink, frontier: Frontier, owner: int, requester: Requester, node_locks: LockTable
+        self, link: Channel, frontier: Frontier, owner: int, requester: Requester, node_locks: LockTable
     ) -> None:
         self.held, self.shares, self.queues = {}, {}, {}
         self.ended = set()
@@ -333,7 +321,7 @@ class RemoteLocks(LockTable):
                 self._record(transaction, requests[:count])
                 done(count)
 
-        self._open = number = self._link.request(TAKE, self._message(transaction, requests), Answer, answered)
+        self._open = number = self._link.request(TAKE, self._message(transaction, requests), answered)
 
     def _record(self, transaction: LockOwner, granted: Iterable[Request]) -> None:
         for key, request in granted:

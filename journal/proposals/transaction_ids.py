@@ -35,9 +35,6 @@ LEASED_NODES = range(767, 511, -1)
 Members count up from 1, and inventories count non-voting followers down from `NODE_MAX`.
 """
 
-TRANSACTION_ID = "transaction id"
-"""The kind of request with which a node that has no number gets one id from a member."""
-
 BLOCK_MAX = 1_000_000
 """Maximum number of ids in one `TransactionIds.block`, which puts the ids one second ahead of the clock."""
 

@@ -1,15 +1,15 @@
 """Channels: requests, replies and one-way messages between two nodes, in both directions on one connection.
 
-    endpoint.serve("count", int, lambda channel, storage, reply: reply(rows_in(storage)))     once, on the server
+    COUNT = Kind[int, int]("count")
+    endpoint.serve(COUNT, lambda channel, storage, reply: reply(rows_in(storage)))     once, on the server
     channel = await endpoint.connect(Peer("s1", host, port))
-    channel.request("count", 1000, int, done)       done(rows), or done(None) if the channel is closed first
-    rows = await channel.call("count", 1000, int)
-    channel.send("release", body)                   no reply
+    channel.request(COUNT, 1000, done)       done(rows), or done(None) if the channel is closed first
+    rows = await channel.call(COUNT, 1000)
+    channel.send(RELEASE, body)              no reply
 
 Every node accepts channels on its peer port, with the same hello and mutual TLS as between members. Bodies and replies
-are anything that msgspec can encode, except None; the receiver names the type to decode. Add fields only at the end of
-a struct and with a default, because nodes may run different versions. A node that does not know a kind of request
-replies None.
+are anything that msgspec can encode, except None. Add fields only at the end of a struct and with a default, because
+nodes may run different versions. A node that does not know a kind of request replies None.
 
 Messages arrive in order and none is lost while the channel is open. All messages of one event loop iteration are sent
 as one frame. Both sides send at least one frame a second, and close the channel after `SILENT_SECONDS` without one.
@@ -23,8 +23,8 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
-from functools import cache, partial
-from typing import Any, TypeVar
+from functools import cached_property, partial
+from typing import Any, Generic, TypeVar, get_args
 
 import msgspec
 
@@ -40,11 +40,11 @@ SILENT_SECONDS = 5
 _FRAME_BYTES = 1 << 20
 """Queued messages of this size are sent without waiting for the end of the event loop iteration."""
 
-_REPLY = ""
 
 logger = logging.getLogger(__name__)
 
 Body = TypeVar("Body")
+Result = TypeVar("Result")
 Reply = Callable[[Any], None]
 """Sends the reply to a request. It may be called later, and does nothing for a message that expects no reply."""
 
@@ -53,10 +53,27 @@ decode_frame = msgspec.msgpack.Decoder(list[tuple[str, int, msgspec.Raw]]).decod
 """Decodes a frame into messages: (kind or "" for a reply, request number or 0, body)."""
 
 
-@cache
-def decoder_of(body_type: Any) -> Callable[[msgspec.Raw], Any]:
-    """Return a function that decodes a body of this type or nil, and raises `msgspec.MsgspecError` for any other."""
-    return msgspec.msgpack.Decoder(body_type | None).decode
+class Kind(Generic[Body, Result]):
+    """A kind of message, declared as `Kind[type of the body, type of the reply or None]("name on the wire")`."""
+
+    __orig_class__: object  # `typing` sets this to the subscripted class, after `__init__`
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    @cached_property
+    def decode_body(self) -> Callable[[msgspec.Raw], Body | None]:
+        """Return a function that decodes a body or nil, and raises `msgspec.MsgspecError` for anything else."""
+        return msgspec.msgpack.Decoder(get_args(self.__orig_class__)[0] | None).decode
+
+    @cached_property
+    def decode_reply(self) -> Callable[[msgspec.Raw | bytearray], Result | None]:
+        """Return the same for a reply."""
+        return msgspec.msgpack.Decoder(get_args(self.__orig_class__)[1] | None).decode
+
+
+_REPLY = Kind[object, None]("")
+_PROBE = Kind[int, None]("probe")
 
 
 def resolve_future(future: asyncio.Future[Body], result: Body) -> None:
@@ -89,43 +106,43 @@ class Channel:
         self._silent_seconds = self._unanswered_count = 0
         self._timer = self._loop.call_later(1, self._beat)
 
-    def send(self, kind: str, body: object, number: int = 0) -> None:
+    def send(self, kind: Kind[Body, Any], body: Body | msgspec.Raw, number: int = 0) -> None:
         """Send a message that needs no reply. Do nothing if the channel is closed."""
         if not self._queued:
             self._loop.call_soon(self.flush)
-        message = encode((kind, number, body))
+        message = encode((kind.name, number, body))
         self._queued.append(msgspec.Raw(message))
         self._queued_bytes += len(message)
         if self._queued_bytes > _FRAME_BYTES:
             self.flush()
 
-    def request(self, kind: str, body: object, reply_type: type[Body], done: Callable[[Body | None], None]) -> int:
+    def request(self, kind: Kind[Body, Result], body: Body | msgspec.Raw, done: Callable[[Result | None], None]) -> int:
         """Send a request and return its number for `forget`.
 
         Args:
             done: Called once from the event loop, with the reply, or with None if the channel is closed first.
         """
         number = self._number = self._number + 1
-        self._open[number] = decoder_of(reply_type), done  # type: ignore[arg-type]  # mypy: a type is not Hashable
+        self._open[number] = kind.decode_reply, done
         self.send(kind, body, number)
         if self.is_closed:
             self._loop.call_soon(self._answer_open)
         return number
 
-    async def call(self, kind: str, body: object, reply_type: type[Body]) -> Body:
+    async def call(self, kind: Kind[Body, Result], body: Body) -> Result:
         """Send a request and return the reply.
 
         Raises:
             ConnectionError: The channel was closed first, or the other node does not know this kind of request.
         """
-        replied: asyncio.Future[Body | None] = self._loop.create_future()
-        number = self.request(kind, body, reply_type, partial(resolve_future, replied))
+        replied: asyncio.Future[Result | None] = self._loop.create_future()
+        number = self.request(kind, body, partial(resolve_future, replied))
         try:
             reply = await replied
         finally:
             self.forget(number)
         if reply is None:
-            raise ConnectionError(f"{self.name} did not answer the request {kind!r}")
+            raise ConnectionError(f"{self.name} did not answer the request {kind.name!r}")
         return reply
 
     def forget(self, number: int) -> None:
@@ -155,7 +172,7 @@ class Channel:
         """Ask for a sign of life, or close the channel if nothing has arrived since the last `unanswered_max` calls."""
         if self._unanswered_count < unanswered_max:
             self._unanswered_count += 1
-            self.send("probe", 0, -1)  # No node knows this kind, so each replies None, and no request has this number.
+            self.send(_PROBE, 0, -1)  # No node knows this kind, so each replies None, and no request has this number.
         elif not self.is_closed:
             logger.info("closed the connection to %s, which does not answer", self.name)
             self._writer.transport.abort()
@@ -200,7 +217,7 @@ class Channel:
         for kind, number, body in decode_frame(frame):
             if self.is_closed:
                 return
-            if kind == _REPLY:
+            if not kind:
                 if (request := self._open.get(number)) is not None:
                     reply = request[0](body)  # if this raises, the request is still open and is answered with None
                     del self._open[number]
@@ -258,9 +275,9 @@ class Endpoint:
         self._server_tls = server_tls
         self._listening: Listening | None = None
 
-    def serve(self, kind: str, body_type: type[Body], handler: Callable[[Channel, Body, Reply], None]) -> None:
+    def serve(self, kind: Kind[Body, Any], handler: Callable[[Channel, Body, Reply], None]) -> None:
         """Register the handler for one kind of message. It must not block. If it raises, the channel is closed."""
-        self.handlers[kind] = decoder_of(body_type), handler  # type: ignore[arg-type]  # mypy: a type is not Hashable
+        self.handlers[kind.name] = kind.decode_body, handler
 
     async def connect(self, peer: Peer) -> Channel:
         """Open a channel. Raises OSError if the node is unreachable, refuses, or is not the named node."""

@@ -27,7 +27,7 @@ from journal.event import Event, Outcome, Proposal, Verdict
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, resolve_future
+from journal.remote.channel import Body, Channel, Endpoint, Kind, Result, resolve_future
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
 from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower
@@ -174,13 +174,13 @@ class JournalClient:
             await asyncio.sleep(_POLL_SECONDS)
         return channel
 
-    async def call(self, kind: str, body: object, reply_type: type[Body]) -> Body:
+    async def call(self, kind: Kind[Body, Result], body: Body) -> Result:
         """Send a request to the current member, once, and return its reply.
 
         Raises:
             ConnectionError: No member was ready within `LEADER_SECONDS_MAX`, or the member did not answer.
         """
-        return await (await self._connected(LEADER_SECONDS_MAX)).call(kind, body, reply_type)
+        return await (await self._connected(LEADER_SECONDS_MAX)).call(kind, body)
 
     # ---- events -----------------------------------------------------------------------------------------------------
 
@@ -274,7 +274,7 @@ class JournalClient:
             ConnectionError: No member could be reached for ten seconds.
         """
         found = await self._follower.ask(
-            position + 1, messages.COMMIT_TS, position, int, lambda found: found != messages.REMOVED
+            position + 1, messages.COMMIT_TS, position, lambda found: found != messages.REMOVED
         )
         return None if found == messages.ABSENT else found
 
@@ -298,7 +298,7 @@ class JournalClient:
         if txid in self._commits.undecided:
             return TransactionStatus.PENDING
         try:
-            status, position = await self._follower.ask(None, messages.RESOLVE, txid, tuple[TransactionStatus, int])
+            status, position = await self._follower.ask(None, messages.RESOLVE, txid)
         except ConnectionError:
             return TransactionStatus.UNKNOWN
         has_event = self._follower.expect(None, position) or await self._wait(position)
@@ -333,7 +333,7 @@ class JournalClient:
     def _ask_barrier(self, reads: list[ReadCallback], deadline: float) -> None:
         channel = self._follower.channel
         if channel is not None:
-            channel.request(messages.BARRIER, 0, Confirmed, partial(self._on_barrier, reads, deadline, channel))
+            channel.request(messages.BARRIER, 0, partial(self._on_barrier, reads, deadline, channel))
             channel.flush()
         else:
             self._on_barrier(reads, deadline, None, None)

@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, Callable, Iterable
 from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -31,7 +32,7 @@ from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback
 from journal.raft.forwarding import REFUSALS
 from journal.remote import messages
-from journal.remote.channel import Channel, encode, resolve_future
+from journal.remote.channel import Channel, Kind, encode, resolve_future
 from journal.remote.follower import Follower
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Decided, Status
@@ -66,7 +67,7 @@ class _Request(msgspec.Struct):
         is_in_doubt: Whether an earlier attempt may have been ordered.
     """
 
-    kind: str
+    kind: Kind[Any, Decided]
     txid: int
     data: msgspec.Raw
     callback: Callback
@@ -120,7 +121,7 @@ class Commits:
             sender, header.txid, header.snapshot, status.transaction_bytes_max, status.bulk_keys_max
         )
 
-    def request(self, kind: str, txid: int, data: bytes, callback: Callback) -> None:
+    def request(self, kind: Kind[Any, Decided], txid: int, data: bytes, callback: Callback) -> None:
         """Send an encoded PROPOSE or STAGE request until it has a verdict."""
         self.undecided[txid] = self.undecided.get(txid, 0) + 1
         self.bytes_count += len(data)
@@ -129,7 +130,7 @@ class Commits:
     def _send(self, request: _Request) -> None:
         channel = self._follower.channel
         if channel is not None:
-            channel.request(request.kind, request.data, Decided, partial(self._on_reply, request, channel))
+            channel.request(request.kind, request.data, partial(self._on_reply, request, channel))
         else:
             refusal = Verdict(Outcome.NOT_LEADER, reason=self.links.problems) if self.lifetime.running else _STOPPED
             self.lifetime.loop.call_soon(self._retry, request, refusal)

@@ -39,7 +39,7 @@ from journal.log.event_log import Part, RecordBoundary
 from journal.log.event_records import KIND_EVENTS, bodies_of
 from journal.reads.barriers import ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Channel, Endpoint, Reply, encode
+from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, encode
 from journal.remote.messages import Page, Publish, Read, Staged
 from journal.runtime.recovery import load_fragment
 from journal.runtime.replica import Replica
@@ -129,10 +129,10 @@ class FeedServer:
         self._confirm = confirm
         self._readers: dict[Channel, _Reader] = {}
         self.followers: dict[Channel, _Reader] = {}
-        endpoint.serve(messages.COMMIT_TS, int, self._on_commit_ts)
-        endpoint.serve(messages.READ, Read, self._on_read)
-        endpoint.serve(messages.UNFOLLOW, int, lambda channel, _, reply: self._unfollow(channel))
-        endpoint.serve(messages.FRAGMENT, dict[int, int], self._on_fragment)
+        endpoint.serve(messages.COMMIT_TS, self._on_commit_ts)
+        endpoint.serve(messages.READ, self._on_read)
+        endpoint.serve(messages.UNFOLLOW, lambda channel, _, reply: self._unfollow(channel))
+        endpoint.serve(messages.FRAGMENT, self._on_fragment)
 
     def _reader(self, channel: Channel) -> _Reader:
         if channel not in self._readers:
@@ -192,7 +192,7 @@ class FeedServer:
     def _packed(self, index: int) -> bytes:
         return load_fragment(self._replica.log, index).packed
 
-    def _push(self, channels: list[Channel], kind: str, body: object) -> None:
+    def _push(self, channels: list[Channel], kind: Kind[Body, None], body: Body) -> None:
         encoded = msgspec.Raw(encode(body))
         for channel in channels:
             if channel.unsent_bytes > UNSENT_BYTES_MAX:

@@ -25,7 +25,7 @@ from journal.adjudication.state_machine import Frontier, Subscriber
 from journal.errors import NodeFatal
 from journal.event import Event, Write, decode_writes
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, Reply
+from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Page, Publish, Read, Staged, Status
 from journal.runtime.lifecycle import Lifetime
@@ -83,8 +83,8 @@ class Follower:
         self._waiters: list[tuple[int, float, Reached]] = []
         self._stalled: tuple[object, int] = None, 0  # (a place in the journal, ticks spent there)
         self._recent: dict[object, deque[list[Event]]] = {}  # the latest batches, for each running `events`
-        endpoint.serve(messages.EVENTS, list[Event], self._on_events)
-        endpoint.serve(messages.PUBLISH, Publish, self._on_publish)
+        endpoint.serve(messages.EVENTS, self._on_events)
+        endpoint.serve(messages.PUBLISH, self._on_publish)
 
     def subscribe(
         self, subscriber: Subscriber, after: int, commit_ts: int | None, early: EarlyView | None, *, has_rows: bool
@@ -123,18 +123,18 @@ class Follower:
         channel = self._links.channel
         if self._subscriber is not None and channel is not None:
             position = self.frontier.position + bool(self._part)
-            self._request(channel, messages.COMMIT_TS, position, int, self._on_commit_ts)
+            self._request(channel, messages.COMMIT_TS, position, self._on_commit_ts)
 
     def _next_round(self) -> None:
         self._round += 1
         self._live, self._is_fetching = None, False
 
     def _request(
-        self, channel: Channel, kind: str, body: object, reply_type: type[Body], done: Callable[[Channel, Body], None]
+        self, channel: Channel, kind: Kind[Body, Result], body: Body, done: Callable[[Channel, Result], None]
     ) -> None:
         began = self._round
 
-        def replied(reply: Body | None) -> None:
+        def replied(reply: Result | None) -> None:
             if began == self._round and self._lifetime.running:
                 if reply is None:
                     self._resume_later()
@@ -144,7 +144,7 @@ class Follower:
                     except Exception as error:
                         self._lifetime.fail(error)
 
-        channel.request(kind, body, reply_type, replied)
+        channel.request(kind, body, replied)
 
     def _resume_later(self) -> None:
         self._next_round()
@@ -171,7 +171,7 @@ class Follower:
     def _read(self, channel: Channel) -> None:
         self._next_round()
         request = Read(self.frontier.position + 1, self._part, self._has_rows, follows=True)
-        self._request(channel, messages.READ, request, Page, self._on_page)
+        self._request(channel, messages.READ, request, self._on_page)
 
     def _on_page(self, channel: Channel, page: Page) -> None:
         began = self._round
@@ -320,7 +320,7 @@ class Follower:
         elif self._ahead.is_full:
             self._lifetime.later(PAUSE_SECONDS, again)
         else:
-            self._request(self._live, messages.FRAGMENT, self._fragments, Staged, self._on_staged)
+            self._request(self._live, messages.FRAGMENT, self._fragments, self._on_staged)
 
     def _on_staged(self, channel: Channel, news: Staged) -> None:
         assert self._ahead is not None
@@ -404,16 +404,15 @@ class Follower:
 
     async def _page(self, request: Read) -> Page:
         position = request.position
-        return await self.ask(position, messages.READ, request, Page, lambda page: page.first_position <= position)
+        return await self.ask(position, messages.READ, request, lambda page: page.first_position <= position)
 
     async def ask(
         self,
         position: int | None,
-        kind: str,
-        body: object,
-        reply_type: type[Body],
-        is_retained: Callable[[Body], bool] = lambda reply: True,
-    ) -> Body:
+        kind: Kind[Body, Result],
+        body: Body,
+        is_retained: Callable[[Result], bool] = lambda reply: True,
+    ) -> Result:
         """Send a request to the preferred member that has `position`, and repeat it until there is a reply.
 
         Args:
@@ -425,7 +424,7 @@ class Follower:
                 raise _removed(position)
             if (channel := self.channel and self._links.best(position)) is not None:
                 with contextlib.suppress(ConnectionError):  # the member was lost, and the next attempt uses another
-                    if is_retained(reply := await channel.call(kind, body, reply_type)):
+                    if is_retained(reply := await channel.call(kind, body)):
                         return reply
                 self._links.refresh()
             await asyncio.sleep(_RETRY_SECONDS)

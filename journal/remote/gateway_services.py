@@ -15,16 +15,12 @@ import math
 from collections.abc import Callable
 
 from journal.configuration import Peer
-from journal.proposals.transaction_ids import TRANSACTION_ID
 from journal.remote.channel import Channel, Endpoint, Reply
+from journal.remote.messages import JOB_LEASE, SQL_MEMBERS, TRANSACTION_ID
 from journal.runtime.replica import Replica
-
-SQL_MEMBERS = "SQL members"
-"""The kind of request for `GatewayServices.sql_members`. Its body is a region."""
 
 JOB_LEASE_SECONDS = 3.0
 _ASK_SECONDS = 0.5
-_JOB_LEASE = "job lease"
 
 logger = logging.getLogger(__name__)
 
@@ -38,9 +34,9 @@ class GatewayServices:
         self._term = -1
         self._holder: Channel | None = None
         self._held_until = 0.0
-        endpoint.serve(TRANSACTION_ID, int, lambda channel, _, reply: reply(replica.transaction_ids.next()))
-        endpoint.serve(SQL_MEMBERS, str, lambda channel, region, reply: reply(self.sql_members(region)))
-        endpoint.serve(_JOB_LEASE, bool, self._on_job_lease)
+        endpoint.serve(TRANSACTION_ID, lambda channel, _, reply: reply(replica.transaction_ids.next()))
+        endpoint.serve(SQL_MEMBERS, lambda channel, region, reply: reply(self.sql_members(region)))
+        endpoint.serve(JOB_LEASE, self._on_job_lease)
 
     def sql_members(self, region: str) -> dict[str, Peer]:
         """Return the members and followers that serve SQL in a region, by name. Some may be down."""
@@ -131,7 +127,7 @@ class JobLease:
         try:
             self._channel = self._channel or await self._endpoint.connect(leader)
             sent_at = self._monotonic()
-            is_granted = await self._channel.call(_JOB_LEASE, True, bool)
+            is_granted = await self._channel.call(JOB_LEASE, True)
         except OSError:  # also while no node can be in charge
             self.refused_since = math.inf
             return
@@ -145,6 +141,6 @@ class JobLease:
         channel, self._channel = self._channel, None
         self._held_until, self.refused_since = -math.inf, math.inf
         if channel is not None:
-            channel.send(_JOB_LEASE, False)
+            channel.send(JOB_LEASE, False)
             channel.flush()
             channel.close()

@@ -165,7 +165,7 @@ class Links:
     def _ask(self, link: Link) -> None:
         if link.channel is not None and link.unanswered_ticks is None:
             link.unanswered_ticks = 0
-            link.channel.request(STATUS, 0, Status, partial(self._on_status, link))
+            link.channel.request(STATUS, 0, partial(self._on_status, link))
 
     def _on_status(self, link: Link, status: Status | None) -> None:
         link.unanswered_ticks, link.status = None, status

@@ -8,18 +8,12 @@ work.
 from __future__ import annotations
 
 from functools import partial
-from typing import Generic, TypeVar
 
-import msgspec
-
-from journal.log.event_log import EventLog, EventPlace, LookupKey
+from journal.log.event_log import EventLog, EventPlace
 from journal.log.lookup import RECORDS_BYTES
-from journal.log.timelines import Timelines
 from journal.remote.channel import Channel, Endpoint, Reply
+from journal.remote.messages import FIND, RECORDS, Answer, Extent, Find, Records, SentRecord
 from journal.runtime.replica import Replica
-
-FIND = "log.find"
-RECORDS = "log.records"
 
 REQUESTS_MAX = 4096
 """Limit on the requests that wait at one member. Further ones are answered with None, and the reader repeats them."""
@@ -29,48 +23,6 @@ BEHIND_SECONDS_MAX = 2.0
 
 _RETRY_SECONDS = 0.005
 
-Found = TypeVar("Found")
-
-SentRecord = tuple[int, int, int, int, bytes]
-"""(kind, first position, last position, LSN after the record, payload)"""
-
-
-class Find(msgspec.Struct, array_like=True, frozen=True):
-    """A request for `EventLog.find`, as if the log ended with the position `through`."""
-
-    through: int
-    key: LookupKey
-    value: int
-
-
-class Records(msgspec.Struct, array_like=True, frozen=True):
-    """A request for about `size` bytes of the records that have events from `position` to `through`.
-
-    Records that end at or before `after_lsn` are left out. There are none if `position` is not retained.
-    """
-
-    through: int
-    position: int
-    after_lsn: int
-    size: int
-
-
-class Extent(msgspec.Struct, array_like=True, frozen=True):
-    """The attributes of the same names of a member's `EventLog`."""
-
-    first_position: int
-    first_lsn: int
-    retained_after: int
-    written_lsn: int
-    timelines: Timelines
-
-
-class Answer(msgspec.Struct, Generic[Found], array_like=True, frozen=True):
-    """The reply to either request."""
-
-    extent: Extent
-    found: Found
-
 
 class LogServer:
     """Answers the requests for the event log of one started replica."""
@@ -78,8 +30,8 @@ class LogServer:
     def __init__(self, replica: Replica, endpoint: Endpoint) -> None:
         self._replica = replica
         self._count = 0
-        endpoint.serve(FIND, Find, self._on_request)
-        endpoint.serve(RECORDS, Records, self._on_request)
+        endpoint.serve(FIND, self._on_request)
+        endpoint.serve(RECORDS, self._on_request)
 
     def _on_request(self, channel: Channel, request: Find | Records, reply: Reply) -> None:
         if self._count >= REQUESTS_MAX:

@@ -1,42 +1,21 @@
-"""The messages between a member's port (`journal.remote.port`) and its clients (`journal.remote.client`).
+"""The messages between a member and the nodes that use its journal (`journal.remote.client`).
 
-| kind        | sent by | body            | reply                                         |
-| ----------- | ------- | --------------- | --------------------------------------------- |
-| `STATUS`    | client  | 0               | `Status`                                      |
-| `PROPOSE`   | client  | `Proposal`      | `Decided`                                     |
-| `STAGE`     | client  | list[Fragment]  | `Decided`; COMMITTED once they are in the log |
-| `ABANDON`   | client  | transaction id  |                                               |
-| `RESOLVE`   | client  | transaction id  | (`TransactionStatus`, position)               |
-| `BARRIER`   | client  | 0               | `Confirmed`                                   |
-| `COMMIT_TS` | client  | position        | commit timestamp, `REMOVED` or `ABSENT`       |
-| `READ`      | client  | `Read`          | `Page`                                        |
-| `UNFOLLOW`  | client  | 0               |                                               |
-| `FRAGMENT`  | client  | {id: fragments} | `Staged`, as soon as there is any news        |
-| `EVENTS`    | member  | list[Event]     |                                               |
-| `PUBLISH`   | member  | `Publish`       |                                               |
-
+The kinds of messages are listed at the end. A request that needs no body sends 0.
 A position in a reply is the member's frontier at the time of that reply.
 """
 
 from __future__ import annotations
 
+from typing import Generic, TypeVar
+
 import msgspec
 
 from journal.configuration import Peer
-from journal.event import Event, Verdict
-
-STATUS = "journal.status"
-PROPOSE = "propose"
-STAGE = "journal.stage"
-ABANDON = "journal.abandon"
-RESOLVE = "journal.resolve"
-BARRIER = "barrier"
-COMMIT_TS = "journal.commit_ts"
-READ = "journal.read"
-UNFOLLOW = "journal.unfollow"
-FRAGMENT = "journal.fragment"
-EVENTS = "events"
-PUBLISH = "journal.publish"
+from journal.event import Event, Fragment, Proposal, Verdict
+from journal.log.event_log import EventPlace, LookupKey
+from journal.log.timelines import Timelines
+from journal.proposals.transaction_status import TransactionStatus
+from journal.remote.channel import Kind
 
 REMOVED = -1
 """The member no longer has the position."""
@@ -138,3 +117,72 @@ class Staged(msgspec.Struct, array_like=True):
     position: int
     ended: list[int]
     fragment: tuple[int, int, bytes] | None
+
+
+Found = TypeVar("Found")
+
+SentRecord = tuple[int, int, int, int, bytes]
+"""(kind, first position, last position, LSN after the record, payload)"""
+
+
+class Find(msgspec.Struct, array_like=True, frozen=True):
+    """A request for `EventLog.find`, as if the log ended with the position `through`."""
+
+    through: int
+    key: LookupKey
+    value: int
+
+
+class Records(msgspec.Struct, array_like=True, frozen=True):
+    """A request for about `size` bytes of the records that have events from `position` to `through`.
+
+    Records that end at or before `after_lsn` are left out. There are none if `position` is not retained.
+    """
+
+    through: int
+    position: int
+    after_lsn: int
+    size: int
+
+
+class Extent(msgspec.Struct, array_like=True, frozen=True):
+    """The attributes of the same names of a member's `EventLog`."""
+
+    first_position: int
+    first_lsn: int
+    retained_after: int
+    written_lsn: int
+    timelines: Timelines
+
+
+class Answer(msgspec.Struct, Generic[Found], array_like=True, frozen=True):
+    """The reply to `Find` and `Records`."""
+
+    extent: Extent
+    found: Found
+
+
+# Answered by `journal.remote.port`.
+STATUS = Kind[int, Status]("journal.status")
+BARRIER = Kind[int, Confirmed]("barrier")
+PROPOSE = Kind[Proposal, Decided]("propose")
+STAGE = Kind[list[Fragment], Decided]("journal.stage")  # COMMITTED once they are in the log
+ABANDON = Kind[int, None]("journal.abandon")  # transaction id
+RESOLVE = Kind[int, tuple[TransactionStatus, int]]("journal.resolve")  # transaction id -> status, position
+
+# Answered by `journal.remote.feed_server`, which sends the last two.
+COMMIT_TS = Kind[int, int]("journal.commit_ts")  # position -> commit timestamp, `REMOVED` or `ABSENT`
+READ = Kind[Read, Page]("journal.read")
+UNFOLLOW = Kind[int, None]("journal.unfollow")
+FRAGMENT = Kind[dict[int, int], Staged]("journal.fragment")  # {id: fragments}; answered as soon as there is news
+EVENTS = Kind[list[Event], None]("events")
+PUBLISH = Kind[Publish, None]("journal.publish")
+
+# Answered by `journal.remote.log_server`.
+FIND = Kind[Find, Answer[EventPlace]]("log.find")
+RECORDS = Kind[Records, Answer[list[SentRecord]]]("log.records")
+
+# Answered by `journal.remote.gateway_services`.
+TRANSACTION_ID = Kind[int, int]("transaction id")  # one id for a node that has no number
+SQL_MEMBERS = Kind[str, dict[str, Peer]]("SQL members")  # of a region
+JOB_LEASE = Kind[bool, bool]("job lease")  # True asks for the lease, and False returns it

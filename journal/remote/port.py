@@ -63,12 +63,12 @@ class MemberPort:
         self.confirm: Callable[[ReadCallback], None] = replica.reads.barrier
         self.feed = FeedServer(replica, endpoint, self._ask_quorum)
         LogServer(replica, endpoint)
-        endpoint.serve(messages.STATUS, int, self._on_status)
-        endpoint.serve(messages.BARRIER, int, self._on_barrier)
-        endpoint.serve(messages.PROPOSE, Proposal, self._on_propose)
-        endpoint.serve(messages.STAGE, list[Fragment], self._on_stage)
-        endpoint.serve(messages.ABANDON, int, lambda channel, txid, reply: replica.proposer.abandon(txid))
-        endpoint.serve(messages.RESOLVE, int, self._on_resolve)
+        endpoint.serve(messages.STATUS, self._on_status)
+        endpoint.serve(messages.BARRIER, self._on_barrier)
+        endpoint.serve(messages.PROPOSE, self._on_propose)
+        endpoint.serve(messages.STAGE, self._on_stage)
+        endpoint.serve(messages.ABANDON, lambda channel, txid, reply: replica.proposer.abandon(txid))
+        endpoint.serve(messages.RESOLVE, self._on_resolve)
         replica.transport.on_channel = self._accept
 
     async def _accept(self, hello: Hello, reader: PeerReader, writer: asyncio.StreamWriter) -> None:

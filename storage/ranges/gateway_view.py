@@ -159,7 +159,7 @@ class GatewayView:
                     link.slow_until = router.loop.time() + 2 * POLL_SECONDS
                 else:
                     self._unanswered.add(link)
-                    link.channel.request(HOLD.name, oldest, HOLD.reply, partial(self._take, link, router.loop.time()))
+                    link.channel.request(HOLD, oldest, partial(self._take, link, router.loop.time()))
             await asyncio.sleep(POLL_SECONDS)
 
     def _take(self, link: Link, asked_at: float, statuses: list[ViewStatus] | None) -> None:

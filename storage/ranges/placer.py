@@ -30,9 +30,8 @@ from storage.ranges.range_map import (
     RangeMap,
     StorageNodeRecord,
 )
+from storage.ranges.read_requests import OVERVIEW, REPORT
 from storage.ranges.reports import (
-    OVERVIEW,
-    REPORT,
     NodeOverview,
     Overview,
     RangeOverview,
@@ -88,7 +87,7 @@ class Placer:
         self._silent_seconds: dict[str, float] = {}
         self._absent_seconds: dict[str, float] = {}  # silent, or without a feed
         self._leading_seconds = 0.0
-        endpoint.serve(OVERVIEW, int, lambda channel, _, reply: reply(self.overview()))
+        endpoint.serve(OVERVIEW, lambda channel, _, reply: reply(self.overview()))
 
     async def run(self) -> None:
         """Collect reports and change the map until canceled."""
@@ -197,7 +196,7 @@ class Placer:
             channel = self._channels.get(node)
             if channel is None or channel.is_closed:
                 channel = self._channels[node] = await self._endpoint.connect(Peer(node.name, node.host, node.port))
-            report = await channel.call(REPORT, 0, StorageReport)
+            report = await channel.call(REPORT, 0)
             self._reports[node.name], self._silent_seconds[node.name] = report, 0
             if report.has_feed:
                 self._fresh[node.name], self._absent_seconds[node.name] = report, 0

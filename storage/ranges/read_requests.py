@@ -1,16 +1,20 @@
-"""The requests with which gateways read from storage nodes, and their replies.
+"""The requests that a storage node answers, and their replies. The kinds of requests are listed at the end.
 
-Every request names a snapshot and stands alone, so that any replica can answer it. A reply covers only as much as one
-storage view has and can read in a few milliseconds, and the gateway asks again for the rest. The reply to any request
+Every read names a snapshot and stands alone, so that any replica can answer it. A reply covers only as much as one
+storage view has and can read in a few milliseconds, and the gateway asks again for the rest. The reply to any read
 may instead be a string, which is one of the refusals below, or the number of a reply that is too large for one message
 and must be fetched with `PIECE`.
 """
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
-
 import msgspec
+
+from journal.feeds.base_transfer import BasePiece
+from journal.remote.channel import Kind
+from storage.encoding.bounds import Bounds
+from storage.ranges.range_map import StorageNodeRecord
+from storage.ranges.reports import Overview, StorageReport
 
 NOT_HERE = "does not have the range"
 BEHIND = "has not received the snapshot yet"
@@ -20,14 +24,6 @@ DAMAGED = "has a damaged replica"
 
 Pair = tuple[bytes, bytes]
 Version = tuple[int, bytes]
-
-
-class Kind(NamedTuple):
-    """A kind of request, with the types of its body and of its reply."""
-
-    name: str
-    body: Any
-    reply: Any
 
 
 class GetRequest(msgspec.Struct, array_like=True, gc=False):
@@ -126,12 +122,34 @@ class ViewStatus(msgspec.Struct, array_like=True):
     room_bytes: int
 
 
-GET = Kind("get", GetRequest, list[bytes | None] | str | int)
-VERSIONS = Kind("versions", VersionsRequest, list[Version | None] | str | int)
-SCAN = Kind("scan", ScanRequest, ScanReply | str | int)
-COUNT = Kind("count rows", TotalsRequest, Totals | str | int)
-SIZES = Kind("measure sizes", TotalsRequest, Totals | str | int)
-PIECE = Kind("reply piece", tuple[int, int], bytes)
+class Offer(msgspec.Struct, array_like=True, frozen=True):
+    """The reply to `BORROW`: the number and size of a checkpoint, or the reason for which there is none."""
+
+    number: int = 0
+    size_bytes: int = 0
+    refusal: str = ""
+    is_busy: bool = False
+
+
+# Answered by `storage.ranges.read_server`.
+GET = Kind[GetRequest, list[bytes | None] | str | int]("get")
+VERSIONS = Kind[VersionsRequest, list[Version | None] | str | int]("versions")
+SCAN = Kind[ScanRequest, ScanReply | str | int]("scan")
+COUNT = Kind[TotalsRequest, Totals | str | int]("count rows")
+SIZES = Kind[TotalsRequest, Totals | str | int]("measure sizes")
+PIECE = Kind[tuple[int, int], bytes]("reply piece")
 """Given the number of a large reply and an offset, returns the next bytes of its encoding, or b"" at the end."""
-HOLD = Kind("hold snapshot", int, list[ViewStatus])
+HOLD = Kind[int, list[ViewStatus]]("hold snapshot")
 """Sent every second with the gateway's oldest snapshot. The node keeps it readable while the channel is open."""
+
+# Answered by `storage.ranges.transfer`. The last two name a checkpoint by its number.
+BORROW = Kind[Bounds, Offer]("borrow range")
+NEXT_PIECE = Kind[int, BasePiece]("next range piece")
+RETURN = Kind[int, None]("return range")
+
+# Answered by `storage.ranges.storage_node`. The body is 0.
+REPORT = Kind[int, StorageReport]("storage report")
+SERVED = Kind[int, tuple[StorageNodeRecord, list[Bounds]]]("served ranges")
+
+# Answered by `storage.ranges.placer`, on members. The body is 0.
+OVERVIEW = Kind[int, Overview]("ranges overview")

@@ -22,7 +22,7 @@ from zlib import crc32
 import msgspec
 
 from journal.errors import CorruptData
-from journal.remote.channel import Channel, Endpoint, Reply, encode
+from journal.remote.channel import Channel, Endpoint, Kind, Reply, encode
 from storage.cache.column_pages import ColumnScan, RowScan, size_of
 from storage.cache.pages import AFTER_VERSIONS, PAGE_ROWS, pack, unpack
 from storage.encoding import keys
@@ -132,7 +132,7 @@ class ReadServer:
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
         self._admitted: StorageView | None = None  # the view that is being read
-        reads: dict[requests.Kind, Callable[[Any], Any]] = {
+        reads: dict[Kind[Any, Any], Callable[[Any], Any]] = {
             requests.GET: self._get,
             requests.VERSIONS: self._versions,
             requests.SCAN: self._scan,
@@ -140,9 +140,9 @@ class ReadServer:
             requests.SIZES: self._measure,
         }
         for kind, read in reads.items():
-            endpoint.serve(kind.name, kind.body, partial(self._handle, read))
-        endpoint.serve(requests.HOLD.name, int, self._hold)
-        endpoint.serve(requests.PIECE.name, requests.PIECE.body, self._send_piece)
+            endpoint.serve(kind, partial(self._handle, read))
+        endpoint.serve(requests.HOLD, self._hold)
+        endpoint.serve(requests.PIECE, self._send_piece)
         replicas.on_progress.append(self._retry_waiting)
         replicas.on_closing.append(self._close_scans)
 

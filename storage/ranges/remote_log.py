@@ -22,8 +22,9 @@ from journal.log.event_records import EVENT_PREFIX_BYTES, OPEN_KINDS
 from journal.log.lookup import RECORDS_BYTES
 from journal.log.segment import Record
 from journal.log.timelines import Timelines
+from journal.remote.channel import Body, Kind
 from journal.remote.client import JournalClient
-from journal.remote.log_server import FIND, RECORDS, Answer, Find, Records, SentRecord
+from journal.remote.messages import FIND, RECORDS, Answer, Find, Records, SentRecord
 from storage.waiting import Pending, ReadFailed, require_waiting, wait
 
 ANSWER_SECONDS_MAX = 20.0
@@ -89,7 +90,7 @@ class RemoteEventLog:
 
     async def _find(self, key: LookupKey, value: int) -> EventPlace:
         request = Find(self.position, key, min(max(value, 0), _VALUE_MAX))
-        place = await self._ask(FIND, request, Answer[EventPlace])
+        place = await self._ask(FIND, request)
         if key == "position" and value <= request.through:
             if len(self._places) >= PLACES_MAX:
                 self._places.clear()
@@ -114,17 +115,17 @@ class RemoteEventLog:
                 return
 
     async def _records(self, request: Records) -> list[SentRecord]:
-        sent = await self._ask(RECORDS, request, Answer[list[SentRecord]])
+        sent = await self._ask(RECORDS, request)
         if sent:
             await self._client.reached(sent[-1][2])  # the last record may have events after the frontier
         return sent
 
-    async def _ask(self, kind: str, request: Find | Records, reply_type: type[Answer[Result]]) -> Result:
+    async def _ask(self, kind: Kind[Body, Answer[Result]], request: Body) -> Result:
         """Send a request until a member answers. That member needs no quorum, because it has the events."""
         client = self._client
         while True:
             try:
-                answer = await (client.channel or client).call(kind, request, reply_type)
+                answer = await (client.channel or client).call(kind, request)
                 break
             except ConnectionError:
                 if not client.lifetime.running:

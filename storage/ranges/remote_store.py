@@ -21,6 +21,7 @@ from typing import Any
 from weakref import WeakSet
 
 from journal.event import Event
+from journal.remote.channel import Kind
 from storage import waiting
 from storage.cache.pages import pack
 from storage.cache.recent_writes import RecentVersions
@@ -34,7 +35,6 @@ from storage.ranges.read_requests import (
     SIZES,
     VERSIONS,
     GetRequest,
-    Kind,
     Pair,
     Projection,
     ScanReply,
@@ -278,7 +278,7 @@ class RemoteStore(SystemStore):
 
     def _read_many(
         self,
-        kind: Kind,
+        kind: Kind[Any, Any],
         items: set[Any],
         body_of: Callable[[Any], object],
         keep: Callable[[Request], None] | None,
@@ -384,7 +384,7 @@ class RemoteStore(SystemStore):
         ranges = self.router.range_map.overlapping(low, high)
         return [(max(each.low, low), min(each.high, high)) for each in ranges] or [(low, high)]
 
-    def _ask_ranges(self, kind: Kind, spans: Iterable[tuple[TotalsRequest, bytes]]) -> list[Totals]:
+    def _ask_ranges(self, kind: Kind[Any, Any], spans: Iterable[tuple[TotalsRequest, bytes]]) -> list[Totals]:
         """Ask for the totals of all views between each request's key and the given end, and return them in key order.
 
         While a range is being split, one reply may cover others, and then precedes them. Replies overlap in no other
@@ -427,7 +427,7 @@ class _Batch(waiting.Pending):
     def __init__(
         self,
         router: Router,
-        kind: Kind,
+        kind: Kind[Any, Any],
         items: list[Any],
         body_of: Callable[[Any], object],
         keep: Callable[[Request], None] | None,

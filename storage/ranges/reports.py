@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-REPORT = "storage report"
-OVERVIEW = "ranges overview"
-
 
 class ReplicaReport(msgspec.Struct, array_like=True, frozen=True):
     """A range of which the node has a complete copy, with exactly these bounds.

@@ -20,13 +20,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import msgspec
-
 from journal.configuration import Peer
-from journal.remote.channel import Channel, Endpoint
+from journal.remote.channel import Channel, Endpoint, Kind
 from storage import waiting
 from storage.ranges.range_map import KeyRange, RangeMap, StorageNodeRecord
-from storage.ranges.read_requests import BEHIND, BUSY, GET, PIECE, TOO_OLD, Kind
+from storage.ranges.read_requests import BEHIND, BUSY, GET, PIECE, TOO_OLD
 
 TICK_SECONDS = 0.025
 
@@ -77,7 +75,7 @@ class Request(waiting.Pending):
 
     result: Any
 
-    def __init__(self, kind: Kind, body: object, key: bytes, turn: int, *, is_below: bool = False) -> None:
+    def __init__(self, kind: Kind[Any, Any], body: object, key: bytes, turn: int, *, is_below: bool = False) -> None:
         super().__init__()
         self.kind = kind
         self.body = body
@@ -163,8 +161,7 @@ class Router:
         return request
 
     def _ask(self, request: Request, link: Link, channel: Channel) -> None:
-        name, _, reply_type = request.kind
-        number = channel.request(name, request.body, reply_type, partial(self._take, request, link))
+        number = channel.request(request.kind, request.body, partial(self._take, request, link))
         request.asked[link] = channel, number
         request.asked_age = request.age
 
@@ -190,11 +187,11 @@ class Router:
                 request.refusals.clear()
                 self._ask_piece(request, link, large, received)
             else:
-                reply = None if piece is None else msgspec.msgpack.decode(received, type=request.kind.reply)
+                reply = None if piece is None else request.kind.decode_reply(received)
                 self._take(request, link, reply)
 
         channel = request.asked[link][0]
-        request.asked[link] = channel, channel.request(PIECE.name, (large, len(received)), bytes, take)
+        request.asked[link] = channel, channel.request(PIECE, (large, len(received)), take)
 
     def _finish(self, request: Request, error: waiting.ReadFailed | None) -> None:
         del self._open[request]

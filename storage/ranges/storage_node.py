@@ -33,10 +33,10 @@ import msgspec
 from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, Proposal, Verdict, WriteKind
-from journal.proposals.transaction_ids import TRANSACTION_ID
 from journal.raft.transport import RECORD_FORMAT
 from journal.remote.channel import Endpoint
 from journal.remote.client import EventsUnavailable, JournalClient
+from journal.remote.messages import TRANSACTION_ID
 from storage.base_snapshot import link_files
 from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.maintenance import COLLECT_SECONDS, maintain
@@ -44,15 +44,13 @@ from storage.mvcc.derived_indexes import derived_until
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, KeyRange, RangeMap, StorageNodeRecord, changes_map
+from storage.ranges.read_requests import REPORT, SERVED
 from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, trim_copy
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
-from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
+from storage.ranges.reports import ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
 from storage.view import StorageView
 from storage.view_files import new_block_cache
-
-SERVED = "served ranges"
-"""The kind of request (with the body 0) for a storage node's record and the bounds of the ranges that it serves."""
 
 TICK_SECONDS = 0.5
 FLUSH_SECONDS = 30.0
@@ -178,8 +176,8 @@ class StorageNode:
         self._client.subscribe(
             self._live.apply, system_view.frontier.position, self._live, commit_ts=system_view.snapshot
         )
-        self._endpoint.serve(REPORT, int, lambda channel, _, reply: reply(self.report()))
-        self._endpoint.serve(SERVED, int, lambda channel, _, reply: reply((self._record, self._served())))
+        self._endpoint.serve(REPORT, lambda channel, _, reply: reply(self.report()))
+        self._endpoint.serve(SERVED, lambda channel, _, reply: reply((self._record, self._served())))
         self._spawn(self._catch_up([*self._replicas.values()]))
         self._spawn(self._reconcile())
         self._spawn(self._register())
@@ -188,7 +186,7 @@ class StorageNode:
 
     async def stop(self) -> None:
         """End all work, and flush and close the views of the ranges."""
-        self._endpoint.handlers.pop(REPORT, None)  # an empty report would mean that the replicas are lost
+        self._endpoint.handlers.pop(REPORT.name, None)  # an empty report would mean that the replicas are lost
         while self._tasks:
             for task in self._tasks:
                 task.cancel()
@@ -499,9 +497,7 @@ class StorageNode:
                     )
                 write = NODE_PREFIX + name.encode(), msgspec.msgpack.encode(record), int(WriteKind.UPDATE)
                 try:
-                    verdict = await client.submit(
-                        Proposal(await client.call(TRANSACTION_ID, 0, int), snapshot, [write])
-                    )
+                    verdict = await client.submit(Proposal(await client.call(TRANSACTION_ID, 0), snapshot, [write]))
                     problem = "" if verdict.committed else verdict.reason or verdict.outcome.name.lower()
                 except ConnectionError as error:
                     problem = str(error)
@@ -513,7 +509,7 @@ class StorageNode:
         """Return a storage node's reply to `SERVED`, or (None, []) if there is none."""
         try:
             with closing(await self._endpoint.connect(Peer(node.name, node.host, node.port))) as channel:
-                return await channel.call(SERVED, 0, tuple[StorageNodeRecord, list[Bounds]])
+                return await channel.call(SERVED, 0)
         except OSError:
             return None, []
 

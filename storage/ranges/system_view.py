@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from journal.remote.channel import Channel, Endpoint, Reply
+from journal.remote.channel import Channel, Endpoint, Kind, Reply
 from storage.cache.pages import AFTER_VERSIONS
 from storage.catalog.objects import CATALOG_STORAGE_ID, STATISTICS_STORAGE_ID
 from storage.encoding import keys
@@ -35,7 +35,6 @@ from storage.store import Scan
 from storage.view import NewStore, Seed, StorageView
 from storage.waiting import ReadFailed
 
-SYSTEM_PIECE = "system keys"
 PIECE_VERSIONS = 1000
 PIECE_BYTES = 256 << 10
 RETRY_SECONDS = 0.02
@@ -46,7 +45,7 @@ _WITH_HISTORY = tuple(storage.to_bytes(4) for storage in (CATALOG_STORAGE_ID, ST
 _NEVER_READ = tuple(storage.to_bytes(4) for storage in (MESSAGES_STORAGE_ID, NOTIFICATIONS_STORAGE_ID))
 _FIRST_SYSTEM_KEY = keys.prefix(CATALOG_STORAGE_ID, 0)
 
-Call = Callable[[str, Any, Any], Awaitable[Any]]
+Call = Callable[[Kind[Any, Any], Any], Awaitable[Any]]
 """`Channel.call` or `JournalClient.call`."""
 
 
@@ -78,6 +77,9 @@ class Piece(msgspec.Struct, array_like=True, frozen=True):
     rest: bytes
 
 
+SYSTEM_PIECE = Kind[PieceRequest, Piece]("system keys")
+
+
 def serve_system_keys(endpoint: Endpoint, view: StorageView) -> None:
     """Let other nodes fetch the system keys of a member's storage view, which is whole or a system view."""
 
@@ -86,7 +88,7 @@ def serve_system_keys(endpoint: Endpoint, view: StorageView) -> None:
         versions, rest = _read_piece(view, max(request.start, _FIRST_SYSTEM_KEY), snapshot)
         reply(Piece(view.frontier.position, view.snapshot, view.horizon, versions, rest))
 
-    endpoint.serve(SYSTEM_PIECE, PieceRequest, answer)
+    endpoint.serve(SYSTEM_PIECE, answer)
 
 
 def _read_piece(view: StorageView, start: bytes, snapshot: int) -> tuple[list[tuple[bytes, bytes]], bytes]:
@@ -121,15 +123,15 @@ def _read_piece(view: StorageView, start: bytes, snapshot: int) -> tuple[list[tu
 
 async def fetch_system_keys(call: Call) -> Seed:
     """Fetch the system keys at a member's frontier. Raises ConnectionError if no member answers."""
-    piece: Piece = await call(SYSTEM_PIECE, PieceRequest(_FIRST_SYSTEM_KEY, -1), Piece)
+    piece: Piece = await call(SYSTEM_PIECE, PieceRequest(_FIRST_SYSTEM_KEY, -1))
     first, versions, horizon = piece, piece.versions, piece.horizon
     while piece.rest:
         start = piece.rest
-        piece = await call(SYSTEM_PIECE, PieceRequest(start, first.commit_ts), Piece)
+        piece = await call(SYSTEM_PIECE, PieceRequest(start, first.commit_ts))
         versions += piece.versions
         horizon = max(horizon, piece.horizon)
         if horizon > first.commit_ts:  # the snapshot has been garbage-collected in the meantime
-            first = piece = await call(SYSTEM_PIECE, PieceRequest(_FIRST_SYSTEM_KEY, -1), Piece)
+            first = piece = await call(SYSTEM_PIECE, PieceRequest(_FIRST_SYSTEM_KEY, -1))
             versions, horizon = piece.versions, piece.horizon
         elif piece.rest == start:
             await asyncio.sleep(RETRY_SECONDS)

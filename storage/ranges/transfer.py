@@ -20,8 +20,6 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-import msgspec
-
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.feeds.base_transfer import BasePiece, BaseWriter, read_base
 from journal.remote.channel import Channel, Endpoint, Reply
@@ -29,11 +27,8 @@ from journal.runtime.host import SystemDisk
 from journal.runtime.lifecycle import Lifetime
 from storage.base_snapshot import link_files
 from storage.encoding.bounds import Bounds
+from storage.ranges.read_requests import BORROW, NEXT_PIECE, RETURN, Offer
 from storage.view import StorageView
-
-BORROW = "borrow range"
-NEXT_PIECE = "next range piece"
-RETURN = "return range"
 
 LENT_MAX = 4
 PIECES_IN_FLIGHT = 16
@@ -57,15 +52,6 @@ class LenderBusy(RangeUnavailable):
     """The other node has a copy of the range, but is sending too many others."""
 
     sqlstate = "53400"
-
-
-class Offer(msgspec.Struct, array_like=True, frozen=True):
-    """The reply to `BORROW`: the number and size of a checkpoint, or the reason for which there is none."""
-
-    number: int = 0
-    size_bytes: int = 0
-    refusal: str = ""
-    is_busy: bool = False
 
 
 class _Loan:
@@ -95,9 +81,9 @@ class RangeLender:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._count = 0
         shutil.rmtree(folder, ignore_errors=True)
-        endpoint.serve(BORROW, Bounds, self._borrow)
-        endpoint.serve(NEXT_PIECE, int, self._next_piece)
-        endpoint.serve(RETURN, int, lambda channel, number, _: self._end(channel, number))
+        endpoint.serve(BORROW, self._borrow)
+        endpoint.serve(NEXT_PIECE, self._next_piece)
+        endpoint.serve(RETURN, lambda channel, number, _: self._end(channel, number))
 
     async def close(self) -> None:
         """End all transfers and delete their checkpoints."""
@@ -191,14 +177,14 @@ async def fetch_range(channel: Channel, bounds: Bounds, path: Path) -> None:
         CorruptData: A file has an invalid name or the wrong hash.
         OSError: The files cannot be written, for example because the disk would be full.
     """
-    offer = await channel.call(BORROW, bounds, Offer)
+    offer = await channel.call(BORROW, bounds)
     if offer.refusal:
         raise (LenderBusy if offer.is_busy else RangeUnavailable)(f"{channel.name} {offer.refusal}")
     arrived: asyncio.Queue[BasePiece | None] = asyncio.Queue()
     try:
         with closing(BaseWriter(SystemDisk(), str(path))) as writer:
             for _ in range(PIECES_IN_FLIGHT):
-                channel.request(NEXT_PIECE, offer.number, BasePiece, arrived.put_nowait)
+                channel.request(NEXT_PIECE, offer.number, arrived.put_nowait)
             remaining_bytes = offer.size_bytes
             while (piece := await arrived.get()) != _END:
                 if piece is None:
@@ -206,7 +192,7 @@ async def fetch_range(channel: Channel, bounds: Bounds, path: Path) -> None:
                 require_room(path, remaining_bytes)
                 writer.write(piece)
                 remaining_bytes -= len(piece.data)
-                channel.request(NEXT_PIECE, offer.number, BasePiece, arrived.put_nowait)
+                channel.request(NEXT_PIECE, offer.number, arrived.put_nowait)
                 await asyncio.sleep(0)
             writer.finish()
             if remaining_bytes:

@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from frontend.errors import SqlError
 from frontend.session.state.client import Client, clients_of
 from frontend.session.system.pg_locks import row_lock_waits
+from journal.remote.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
-
-_WAITS = "lock waits"
 
 
 class _Waits(NamedTuple):
@@ -32,9 +31,12 @@ class _Waits(NamedTuple):
     advisory: list[int]
 
 
+_WAITS = Kind[int, _Waits]("lock waits")
+
+
 def serve_lock_waits(gateway: Gateway) -> None:
     """Answer the requests that `end_deadlocks` sends from other nodes of the region."""
-    gateway.region.serve(_WAITS, int, lambda link, _, reply: reply(_waits_of(gateway)))
+    gateway.region.serve(_WAITS, lambda link, _, reply: reply(_waits_of(gateway)))
 
 
 def end_deadlocks(gateway: Gateway) -> None:
@@ -44,7 +46,7 @@ def end_deadlocks(gateway: Gateway) -> None:
     gateway.row_locks.grant_unblocked()
     if _advisory_waiters(gateway):
         numbers = {ticket.number for ticket in gateway.locks.queues()}
-        gateway.region.ask_all(_WAITS, 0, _Waits, partial(_end_cycles, gateway, numbers))
+        gateway.region.ask_all(_WAITS, 0, partial(_end_cycles, gateway, numbers))
 
 
 def _advisory_waiters(gateway: Gateway) -> dict[int, Client]:

@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from frontend.gateway.region import ANSWER_SECONDS_MAX
+from journal.remote.channel import Body, Kind, Result
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
 
-Body = TypeVar("Body")
-
 
 def ask_region(
-    client: Client,
-    kind: str,
-    body: object,
-    reply_type: type[Body],
-    is_final: Callable[[Body], bool] = lambda reply: False,
-) -> dict[str, Body]:
+    client: Client, kind: Kind[Body, Result], body: Body, is_final: Callable[[Result], bool] = lambda reply: False
+) -> dict[str, Result]:
     """Send a request to all other live nodes of the region, wait, and return their replies by node name.
 
     The caller may be at any depth of a statement, but the statement must run as a task in the node's main process: not
@@ -34,15 +29,15 @@ def ask_region(
     """
     tasks, region = client.tasks, client.gateway.region
     expected = {*region.links, *region.lost_at}
-    found: list[dict[str, Body]] = []
+    found: list[dict[str, Result]] = []
     is_waiting = False
 
-    def done(replies: dict[str, Body]) -> None:
+    def done(replies: dict[str, Result]) -> None:
         found.append(replies)
         if is_waiting:
             tasks.wake()
 
-    region.ask_all(kind, body, reply_type, done, seconds_max=ANSWER_SECONDS_MAX, is_final=is_final)
+    region.ask_all(kind, body, done, seconds_max=ANSWER_SECONDS_MAX, is_final=is_final)
     is_waiting = True
     try:
         while not found:

@@ -17,6 +17,7 @@ from frontend.session.state.clock import POSTGRES_EPOCH_US
 from frontend.session.state.region_requests import ask_region
 from frontend.wire.cancellation import NODE_SHIFT
 from frontend.wire.codec.messages import admin_shutdown
+from journal.remote.channel import Kind
 
 if TYPE_CHECKING:
     import asyncio
@@ -29,7 +30,6 @@ TEXT_CHARACTERS_MAX = 1024
 REUSE_SECONDS = 1.0
 """How long a statement reuses the answers of other nodes, so that a nested loop does not ask once for each row."""
 
-_ACTIVITY, _SIGNAL = "activity", "signal"
 _ANOTHER_NODE = -1
 """The reply to a signal from a node that does not own the process ID."""
 
@@ -40,10 +40,14 @@ class _SignalRequest(msgspec.Struct, array_like=True):
     role: int
 
 
+_ACTIVITY = Kind[int, NodeActivity]("activity")
+_SIGNAL = Kind[_SignalRequest, int]("signal")
+
+
 def serve_activity(gateway: Gateway) -> None:
     """Answer the requests that `RegionActivity` sends from other nodes of the region."""
-    gateway.region.serve(_ACTIVITY, int, lambda link, _, reply: reply(_shortened(_node_activity(gateway))))
-    gateway.region.serve(_SIGNAL, _SignalRequest, lambda link, request, reply: reply(_signal_here(gateway, request)))
+    gateway.region.serve(_ACTIVITY, lambda link, _, reply: reply(_shortened(_node_activity(gateway))))
+    gateway.region.serve(_SIGNAL, lambda link, request, reply: reply(_signal_here(gateway, request)))
 
 
 class RegionActivity:
@@ -64,7 +68,7 @@ class RegionActivity:
             return [_node_activity(client.gateway, client)]
         if self._statement_us != client.context.statement_timestamp:
             self._forget()
-            self._others = list(ask_region(client, _ACTIVITY, 0, NodeActivity).values())
+            self._others = list(ask_region(client, _ACTIVITY, 0).values())
             self._statement_us = client.context.statement_timestamp
             self._expiry = client.connection.loop.call_later(REUSE_SECONDS, self._forget)
         return [_node_activity(client.gateway, client), *self._others]
@@ -77,7 +81,7 @@ class RegionActivity:
         found = _signal_here(client.gateway, request)
         if found == _ANOTHER_NODE:
             self._forget()
-            replies = ask_region(client, _SIGNAL, request, int, is_final=lambda reply: reply != _ANOTHER_NODE)
+            replies = ask_region(client, _SIGNAL, request, is_final=lambda reply: reply != _ANOTHER_NODE)
             found = max(replies.values(), default=_ANOTHER_NODE)
         return None if found == _ANOTHER_NODE else found
 

@@ -14,13 +14,15 @@ from frontend.session.state.advisory_locks import lock_rows as advisory_rows
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.region_requests import ask_region
 from frontend.transaction.locks import UPDATE, LockOwner
+from journal.remote.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
 
 _WRITES, _DEFINES = "RowExclusiveLock", "AccessExclusiveLock"
 _OID_MAX = _XID_MASK = 0xFFFFFFFF
-_LOCK_ROWS, _BLOCKING = "pg_locks", "pg_blocking_pids"
+_LOCK_ROWS = Kind[int, list[LockRow]]("pg_locks")
+_BLOCKING = Kind[int, list[int]]("pg_blocking_pids")
 
 
 class _Session(NamedTuple):
@@ -33,20 +35,20 @@ class _Session(NamedTuple):
 
 def serve_lock_views(gateway: Gateway) -> None:
     """Answer the requests that `lock_rows` and `blocking` send from other nodes of the region."""
-    gateway.region.serve(_LOCK_ROWS, int, lambda link, _, reply: reply(list(_node_rows(gateway))))
-    gateway.region.serve(_BLOCKING, int, lambda link, process_id, reply: reply(_node_blocking(gateway, process_id)))
+    gateway.region.serve(_LOCK_ROWS, lambda link, _, reply: reply(list(_node_rows(gateway))))
+    gateway.region.serve(_BLOCKING, lambda link, process_id, reply: reply(_node_blocking(gateway, process_id)))
 
 
 def lock_rows(client: Client) -> list[LockRow]:
     """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
-    others = ask_region(client, _LOCK_ROWS, 0, list[LockRow])
+    others = ask_region(client, _LOCK_ROWS, 0)
     gateway = client.gateway
     return [*advisory_rows(gateway.locks), *_node_rows(gateway), *[row for rows in others.values() for row in rows]]
 
 
 def blocking(client: Client, process_id: int) -> list[int]:
     """Return the sorted process IDs of the sessions that block the given one."""
-    others = ask_region(client, _BLOCKING, process_id, list[int])
+    others = ask_region(client, _BLOCKING, process_id)
     queues = client.gateway.locks.queues()
     waiting = [ticket for ticket in queues if ticket.process_id == process_id]
     found = {other.process_id for ticket in waiting for other in queues.blockers(ticket)}

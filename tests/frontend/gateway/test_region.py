@@ -17,10 +17,13 @@ import msgspec
 from frontend.gateway.region import JOIN_SECONDS_MAX, Region
 from journal.configuration import Peer
 from journal.raft.transport import Hello
-from journal.remote.channel import SILENT_SECONDS, Endpoint
+from journal.remote.channel import SILENT_SECONDS, Endpoint, Kind
 from journal.runtime.host import real_environment
 from tests.simulation.loop import SimulatedLoop
 from tests.simulation.network import SimulatedNetwork
+
+TAKE_LOCKS = Kind[int, bool]("take locks")
+REPEAT = Kind[int, str]("repeat")
 
 _HOST = real_environment()
 
@@ -122,7 +125,7 @@ async def test_a_silent_coordinator_is_replaced_within_one_and_a_half_seconds(ne
     link, replies = network.nodes["b"].links["a"], list[bool | None]()
     assert network.coordinators() == "aaa"
     network.silence("a")
-    link.request("take locks", 0, bool, replies.append)
+    link.request(TAKE_LOCKS, 0, replies.append)
     await asyncio.sleep(0.9)
     assert (network.coordinators(), replies) == ("aaa", [])
     await asyncio.sleep(0.4)
@@ -134,11 +137,11 @@ async def test_a_silent_coordinator_is_replaced_within_one_and_a_half_seconds(ne
 async def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link(network: Network) -> None:
     await network.start("a", "b", "c")
     for name, node in network.nodes.items():
-        node.serve("repeat", int, lambda link, count, reply, name=name: reply(name * count))
+        node.serve(REPEAT, lambda link, count, reply, name=name: reply(name * count))
     asker, found = network.nodes["a"], list[dict[str, str]]()
     old_link = asker.links["c"]
     network.silence("c")
-    asker.ask_all("repeat", 2, str, found.append)
+    asker.ask_all(REPEAT, 2, found.append)
     await network.pass_seconds(SILENT_SECONDS - 1)
     assert not found
     await network.pass_seconds(3)
@@ -147,7 +150,7 @@ async def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link(network: N
     assert set(asker.lost_at) == {"c"}
     network.silence("c", is_silent=False)
     await network.pass_seconds(4)
-    asker.ask_all("repeat", 1, str, found.append)
+    asker.ask_all(REPEAT, 1, found.append)
     await network.pass_seconds(1)
     assert found[1:] == [{"b": "b", "c": "c"}]
     assert not asker.lost_at

@@ -25,7 +25,7 @@ import uvloop
 from journal.adjudication.adjudicator import Adjudicator
 from journal.configuration import Peer
 from journal.event import Event, Proposal, Verdict
-from journal.remote.channel import Channel, Endpoint, Reply, encode
+from journal.remote.channel import Channel, Endpoint, Kind, Reply, encode
 from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
 from journal.runtime.host import real_environment
@@ -34,6 +34,9 @@ from storage.encoding.bounds import SYSTEM_KEYS
 from storage.view import StorageView
 from tests.journal.bench_commit import proposal_of
 from tests.journal.cluster import free_ports
+
+CPU = Kind[int, float]("cpu")
+PROFILE = Kind[bool, bool]("profile")
 
 NAMES = ("leader", "serving", "third")
 SECONDS = 2.0
@@ -60,8 +63,8 @@ async def member(name: str, directory: str, peers: list[Peer]) -> None:
             sys.stdout.flush()
         reply(True)
 
-    endpoint.serve("cpu", int, lambda channel, _, reply: reply(time.process_time()))
-    endpoint.serve("profile", bool, on_profile)
+    endpoint.serve(CPU, lambda channel, _, reply: reply(time.process_time()))
+    endpoint.serve(PROFILE, on_profile)
     await replica.lifetime.failed
 
 
@@ -82,7 +85,7 @@ class Load:
         return client
 
     async def cpu(self) -> list[float]:
-        return [*[await channel.call("cpu", 0, float) for channel in self.channels], time.process_time()]
+        return [*[await channel.call(CPU, 0) for channel in self.channels], time.process_time()]
 
     async def measure(self, client: JournalClient, batch: int) -> list[float]:
         """Return the µs per transaction of each member and of this process."""
@@ -112,9 +115,9 @@ async def drive(peers: list[Peer]) -> None:
     load.channels = [await near.endpoint.connect(peer) for peer in peers]
     await direct.stop()
     if "--profile" in sys.argv:
-        await load.channels[0].call("profile", True, bool)
+        await load.channels[0].call(PROFILE, True)
         await load.measure(near, 100)
-        await load.channels[0].call("profile", False, bool)
+        await load.channels[0].call(PROFILE, False)
         print(load.number, "transactions")
         return
     print("batch   leader  serving    third  gateway  per follower  leader if it serves")

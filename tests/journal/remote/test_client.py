@@ -19,6 +19,7 @@ from journal.event import Event, Fragment, LockStrength, Outcome, Proposal, Verd
 from journal.proposals.transaction_status import TransactionStatus
 from journal.remote import client as client_module
 from journal.remote import commits, feed_server, links, messages, port
+from journal.remote.channel import Kind
 from journal.remote.client import EventsUnavailable, JournalClient
 from journal.runtime.replica import Replica
 from tests.journal.cluster import PREFIX, View, put
@@ -105,15 +106,15 @@ async def following(
     return client, view
 
 
-def delay(cluster: PortCluster, kind: str) -> None:
+def delay(cluster: PortCluster, kind: Kind[Any, Any]) -> None:
     """Make the first member handle one kind of request late, so that other requests overtake it."""
     handlers = cluster.endpoints[0].handlers
-    decode, handler = handlers[kind]
+    decode, handler = handlers[kind.name]
 
     def later(*arguments: Any) -> None:
         asyncio.get_running_loop().call_later(0.1, handler, *arguments)
 
-    handlers[kind] = decode, later
+    handlers[kind.name] = decode, later
 
 
 def is_live(client: JournalClient) -> bool:
@@ -141,9 +142,9 @@ def test_verdicts_come_after_the_events_and_reads_share_a_barrier() -> None:
         assert dict(seen)[Outcome.CONFLICT] >= 199
         assert dict(seen)[Outcome.COMMITTED] == 200
 
-        decode, handler = cluster.endpoints[0].handlers[messages.BARRIER]
+        decode, handler = cluster.endpoints[0].handlers[messages.BARRIER.name]
         requests: list[object] = []
-        cluster.endpoints[0].handlers[messages.BARRIER] = decode, lambda *each: requests.append(handler(*each))
+        cluster.endpoints[0].handlers[messages.BARRIER.name] = decode, lambda *each: requests.append(handler(*each))
         verdict = await replica.submit(put(202, 0, b"other"))
         assert await asyncio.gather(*[barrier(client) for _ in range(50)]) == [None] * 50
         assert (view.position, len(requests)) == (201, 1)
@@ -175,7 +176,7 @@ def test_without_a_member_a_sent_proposal_is_unknown_and_others_are_refused(monk
         assert await barrier(client) is not None
         assert (client.has_quorum, client.leader_name, client.channel) == (False, None, None)
         with pytest.raises(ConnectionError, match="no journal member"):
-            await client.call(messages.STATUS, 0, messages.Status)
+            await client.call(messages.STATUS, 0)
         cluster.heal()
         await client.reached(1)
         assert cluster.replicas[0].frontier.position == 1
@@ -275,11 +276,11 @@ def test_bad_messages_close_only_their_channel_and_channels_are_limited(monkeypa
         ):
             channel = await other.connect(cluster.peer(0))
             with pytest.raises(ConnectionError):
-                await channel.call(kind, body, int)
+                await channel.call(kind, body)
             assert channel.is_closed
         channel = await other.connect(cluster.peer(0))
         for position, part in ((-1, 0), (1, 5), (1, -1), (1 << 63, 0)):
-            await channel.call(messages.READ, messages.Read(position, part, True, False), messages.Page)
+            await channel.call(messages.READ, messages.Read(position, part, True, False))
         assert (await client.submit(put(1, 0, b"a", kind=99))).outcome is Outcome.MALFORMED
         await until(lambda: len(cluster.endpoints[0].channels) == 2)
         monkeypatch.setattr(port, "CHANNELS_MAX", 2)
@@ -475,8 +476,8 @@ def test_a_few_lacking_fragments_come_with_the_commit(lacking: int, is_pushed: b
         for chunk in range(1, lacking):
             await large.add(rows(chunk))
         pages: list[object] = []
-        decode, handler = cluster.endpoints[0].handlers[messages.READ]
-        cluster.endpoints[0].handlers[messages.READ] = decode, lambda *each: pages.append(handler(*each))
+        decode, handler = cluster.endpoints[0].handlers[messages.READ.name]
+        cluster.endpoints[0].handlers[messages.READ.name] = decode, lambda *each: pages.append(handler(*each))
         assert (await large.commit(Proposal(1, 0))).committed
         await storage.reached(1)
         assert view.events[0].writes == [write for chunk in range(lacking) for write in rows(chunk)]

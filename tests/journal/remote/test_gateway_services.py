@@ -10,10 +10,10 @@ import asyncio
 
 import pytest
 
-from journal.configuration import Peer
-from journal.proposals.transaction_ids import TRANSACTION_ID, node_of_transaction
+from journal.proposals.transaction_ids import node_of_transaction
 from journal.remote import gateway_services
-from journal.remote.gateway_services import SQL_MEMBERS, GatewayServices, JobLease
+from journal.remote.gateway_services import GatewayServices, JobLease
+from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
 from tests.journal.cluster import Gates, run
 from tests.journal.remote.ports import PortCluster
 
@@ -66,9 +66,9 @@ def test_one_node_is_in_charge_through_failures(monkeypatch: pytest.MonkeyPatch)
             await wait_for(FULL_NODE, "full node")
             await wait_for(1, "g1", "g2")
             channel = await endpoints[second].connect(cluster.peer(1))
-            assert node_of_transaction(await channel.call(TRANSACTION_ID, 0, int)) == 1
-            assert await channel.call(SQL_MEMBERS, "north", dict[str, Peer]) == {"node-2": cluster.peer(FULL_NODE)}
-            assert not await channel.call(SQL_MEMBERS, "south", dict[str, Peer])
+            assert node_of_transaction(await channel.call(TRANSACTION_ID, 0)) == 1
+            assert await channel.call(SQL_MEMBERS, "north") == {"node-2": cluster.peer(FULL_NODE)}
+            assert not await channel.call(SQL_MEMBERS, "south")
         finally:
             for task in tasks:
                 task.cancel()

@@ -34,7 +34,7 @@ from storage.encoding.versions import DamagedView
 from storage.mvcc import staged_writes, trimming
 from storage.ranges import storage_node, transfer
 from storage.ranges.range_map import END_KEY, FIRST_KEY, RANGE_PREFIX, KeyRange, RangeReplica, StorageNodeRecord
-from storage.ranges.reports import REPORT, StorageReport
+from storage.ranges.read_requests import REPORT
 from storage.ranges.storage_node import StorageLimits, StorageNode
 from storage.ranges.system_view import fetch_system_keys, open_system_view, serve_system_keys
 from storage.ranges.transfer import RangeLender, RangeUnavailable, fetch_range
@@ -456,7 +456,7 @@ def test_reports_holds_and_many_ranges(tmp_path: Path) -> None:
         await storage.until(
             lambda: (each := node.report().replicas[0]).middle_key and each.durable_position == position
         )
-        (report,) = (await channel.call(REPORT, 0, StorageReport)).replicas
+        (report,) = (await channel.call(REPORT, 0)).replicas
         assert FIRST_KEY < report.middle_key < END_KEY
         assert (report.size_bytes > 3000, view.horizon) == (True, 0)  # a replication slot keeps everything
 

@@ -35,14 +35,14 @@ class Member:
         self.view = StorageView(path)
         serve_system_keys(cast(Endpoint, self), self.view)
 
-    def serve(self, kind: str, body_type: type, handler: Callable[..., None]) -> None:
+    def serve(self, kind: object, handler: Callable[..., None]) -> None:
         self._handler = handler
 
     def commit(self, *writes: Write) -> None:
         self.view.apply([ddl(self.view.frontier.position + 1, [*writes])])
 
     def fetch(self, between: Callable[[], object] = lambda: None) -> Seed:
-        async def call(kind: str, body: object, reply_type: type) -> Any:
+        async def call(kind: object, body: object) -> Any:
             replies: list[Any] = []
             self._handler(None, body, replies.append)
             between()
