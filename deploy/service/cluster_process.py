@@ -14,7 +14,6 @@ import logging
 import math
 import os
 import signal
-import socket
 import time
 from pathlib import Path
 from typing import NoReturn
@@ -30,7 +29,6 @@ from deploy.service.channel import (
     Cancel,
     Channel,
     Client,
-    Forked,
     RelayedClient,
     Reload,
     Sleep,
@@ -60,12 +58,9 @@ LOCK_SECONDS_MAX = 5.0
 OOM_SCORE_ADJUSTMENT = 500
 
 
-def run_cluster(start: Start, end: socket.socket) -> NoReturn:
+def run_cluster(start: Start, channel: Channel) -> NoReturn:
     """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
     prepare_process(start.config, cluster=start.config.cluster_id)
-    end.setblocking(False)
-    channel = Channel(end)
-    channel.offer(Forked(os.getpid()))
     with contextlib.suppress(OSError):  # a sandbox may forbid it
         # When memory runs out, the kernel should kill one cluster and not the service with all of them.
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))

@@ -6,20 +6,28 @@ exits, and its clusters when it exits, so no process outlives a killed service.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
 import importlib
+import math
 import os
 import pkgutil
 import signal
 import socket
 import subprocess
 import sys
+import time
 import traceback
-from typing import NoReturn
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from typing import Literal, NoReturn
 
-from deploy.service.channel import Channel, Forked, Start
+from deploy.service.channel import Channel, Forked, Message, Start, Stopped, Stopping
 from journal.errors import BorealError
+
+HEALTHY_SECONDS = 10.0
+"""A process that has been ready for this long ends a series of failures."""
 
 _PROGRAM = f"import sys; sys.path[:] = sys.argv[3:]; import {__name__} as it; it.main(*map(int, sys.argv[1:3]))"
 _MODULES = (
@@ -37,6 +45,60 @@ class ForkServerFailed(BorealError):
 
     sqlstate = "58000"
     next_step = "The log has the reason. `boreal start` shows whether a single node can run on this host."
+
+
+@dataclass(eq=False)
+class Child:
+    """The supervising side of one forked node. Times are on the monotonic clock.
+
+    Attributes:
+        phase: It gets clients only while it is serving. Its owner decides when it retires, and when it serves again.
+        pid: 0 until it has been forked.
+        due_at: Once it has stopped cleanly, when a successor must run. Otherwise None.
+    """
+
+    channel: Channel
+    number: int
+    following: asyncio.Task[None] = field(init=False)
+    phase: Literal["starting", "serving", "retiring", "stopping"] = "starting"
+    pid: int = 0
+    ready_at: float = math.inf
+    kill_at: float = math.inf
+    due_at: float | None = None
+
+    @property
+    def is_healthy(self) -> bool:
+        """Check whether it has stopped cleanly, or has been ready for `HEALTHY_SECONDS`."""
+        return self.due_at is not None or time.monotonic() - self.ready_at > HEALTHY_SECONDS
+
+    async def messages(self) -> AsyncIterator[Message]:
+        """Yield its messages until it exits, after applying those about its start and its end."""
+        while (message := (await self.channel.receive())[0]) is not None:
+            match message:
+                case Forked():
+                    self.pid = message.pid
+                case Stopping():
+                    self.phase = "stopping"
+                case Stopped(wake_at):
+                    self.due_at = math.inf if wake_at is None else time.monotonic() + wake_at - time.time()
+            yield message
+        self.channel.socket.close()
+
+    def stop(self, seconds_max: float) -> None:
+        """Ask it to drain and exit within this time."""
+        self.phase, self.kill_at = "stopping", time.monotonic() + seconds_max
+        self.channel.socket.shutdown(socket.SHUT_WR)
+
+    def kill_if_hung(self, now: float) -> bool:
+        """Kill it if `kill_at` has passed, and return whether it had."""
+        # An unread message means that it was this process that stalled, for example after Ctrl-Z.
+        if now < self.kill_at or self.channel.has_input():
+            return False
+        self.phase, self.kill_at = "stopping", math.inf
+        if self.pid:
+            with contextlib.suppress(ProcessLookupError):  # it has just exited
+                os.kill(self.pid, signal.SIGKILL)
+        return True
 
 
 class ForkServer:
@@ -100,7 +162,10 @@ def main(descriptor: int, service: int) -> None:
             exit_with_parent(pid)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             orders.socket.close()
-            (run_gateway if start.config.fork_gateways else run_cluster)(start, end)
+            end.setblocking(False)
+            channel = Channel(end)
+            channel.offer(Forked(os.getpid()))
+            (run_gateway if start.config.fork_gateways else run_cluster)(start, channel)
         except BaseException:
             traceback.print_exc()
         os._exit(1)

@@ -15,20 +15,20 @@ import contextlib
 import logging
 import math
 import os
-import signal
 import socket
 import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from deploy.config import Config
-from deploy.service.channel import Accepted, Channel, Forked, Load, Reload, Report, Start, Stopped, Stopping
+from deploy.service.channel import Accepted, Channel, Load, Reload, Report, Start
+from deploy.service.fork_server import Child
 from deploy.service.gateway_probe import MemberProbe
 from deploy.service.router import ClientConnection
-from deploy.service.supervisor import HEALTHY_SECONDS, SILENT_SECONDS_MAX
+from deploy.service.supervisor import SILENT_SECONDS_MAX
 from frontend.errors import SqlError
 from frontend.wire.codec import messages
 from frontend.wire.tls import FIRST_BYTE, ServerTls
@@ -66,7 +66,7 @@ class _Client(NamedTuple):
 
 
 @dataclass(eq=False)
-class GatewayHandle:
+class GatewayHandle(Child):
     """The parent's knowledge of one gateway. Times are on the monotonic clock.
 
     Attributes:
@@ -74,17 +74,10 @@ class GatewayHandle:
         sent_count: The number of clients that it has been sent.
     """
 
-    channel: Channel
-    number: int
-    following: asyncio.Task[None] = field(init=False)
-    phase: Literal["starting", "serving", "retiring", "stopping"] = "starting"
-    pid: int = 0
     load: Load = field(default_factory=Load)
     report: Report | None = None
     sent_count: int = 0
-    ready_at: float = math.inf
     heard_at: float = field(default_factory=time.monotonic)
-    kill_at: float = math.inf
 
     @property
     def client_count(self) -> int:
@@ -246,9 +239,8 @@ class GatewayPool:
             hint = "Check the log of this host, and that it can reach the journal's members."
             self._explain(self._waiting.popleft(), SqlError("57P03", "no gateway has started in time", hint=hint))
         for each in self.gateways:
-            # An unread message means that it was the parent that stalled.
-            if now > each.kill_at and not each.channel.has_input():
-                self._kill(each)
+            if each.kill_if_hung(now):
+                logger.error("killing gateway %d, which hangs", each.number)
         if not self.is_closed:
             self._scale(now)
         if self.is_idle:
@@ -304,11 +296,9 @@ class GatewayPool:
 
     async def _follow(self, gateway: GatewayHandle) -> None:
         """Apply the messages of a gateway until it exits."""
-        stopped, began = None, time.monotonic()
-        while (message := (await gateway.channel.receive())[0]) is not None:
+        began = time.monotonic()
+        async for message in gateway.messages():
             match message:
-                case Forked():
-                    gateway.pid = message.pid
                 case Load():
                     gateway.load, gateway.heard_at = message, time.monotonic()
                     gateway.kill_at = gateway.heard_at + self._silent_seconds_max
@@ -317,21 +307,16 @@ class GatewayPool:
                         logger.info("gateway %d is ready after %.3f s", gateway.number, gateway.ready_at - began)
                 case Report():
                     gateway.report = message
-                case Stopping():
-                    gateway.phase = "stopping"
-                case Stopped():
-                    stopped = message
-            if stopped is not None or time.monotonic() - gateway.ready_at > HEALTHY_SECONDS:
+            if gateway.is_healthy:
                 self.failures = 0
             self._changed()
-        gateway.channel.socket.close()
         self.gateways.remove(gateway)
-        if stopped is None:
+        if gateway.due_at is None:
             self._failed(f"gateway {gateway.number} has ended unexpectedly")
         else:
             logger.info("gateway %d has ended", gateway.number)
-            if stopped.wake_at is not None:
-                self._due_at = time.monotonic() + stopped.wake_at - time.time()
+            if gateway.due_at < math.inf:
+                self._due_at = gateway.due_at
         self._changed()
 
     def _failed(self, reason: str) -> None:
@@ -342,16 +327,8 @@ class GatewayPool:
 
     def _stop(self, gateway: GatewayHandle) -> None:
         if gateway in self.gateways:
-            gateway.phase, gateway.kill_at = "stopping", time.monotonic() + self._silent_seconds_max
-            gateway.channel.socket.shutdown(socket.SHUT_WR)
+            gateway.stop(self._silent_seconds_max)
             self._changed()
-
-    def _kill(self, gateway: GatewayHandle) -> None:
-        logger.error("killing gateway %d, which hangs", gateway.number)
-        gateway.phase, gateway.kill_at = "stopping", math.inf
-        with contextlib.suppress(ProcessLookupError):  # it has just exited
-            if gateway.pid:
-                os.kill(gateway.pid, signal.SIGKILL)
 
 
 async def _negotiate_and_refuse(client: _Client, error: SqlError, tls: ServerTls | None) -> None:

@@ -20,7 +20,7 @@ from deploy.data_directory import wait_until_free
 from deploy.monitoring.metrics import NodeMetrics
 from deploy.node.process import prepare_process, tune_garbage_collection
 from deploy.node.server import Node
-from deploy.service.channel import Accepted, Channel, Forked, Load, Reload, Report, Start, Stopped, Stopping
+from deploy.service.channel import Accepted, Channel, Load, Reload, Report, Start, Stopped, Stopping
 from deploy.service.cluster_process import LOCK_SECONDS_MAX
 from journal.errors import BorealError
 
@@ -32,12 +32,9 @@ SMOOTHING_SECONDS = 1.0
 """The time constant of the moving average in `Load.busy`."""
 
 
-def run_gateway(start: Start, end: socket.socket) -> NoReturn:
+def run_gateway(start: Start, channel: Channel) -> NoReturn:
     """Run a gateway in this newly forked process until the parent stops it, and exit."""
     prepare_process(start.config, gateway=start.number)
-    end.setblocking(False)
-    channel = Channel(end)
-    channel.offer(Forked(os.getpid()))
     uvloop.run(_run(start, channel))
 
 

@@ -1,9 +1,9 @@
 """Starts the process of a cluster on demand, and ends it when it is idle.
 
-    asleep ──a client, or work is due──▶ starting ──Status──▶ ready ──idle, or evicted──▶ leaving ──exit──▶ asleep
-                                                                ▲───────────a client logged in───┘
+    asleep ──a client, or work is due──▶ starting ──Status──▶ serving ──idle, or evicted──▶ retiring ──exit──▶ asleep
+                                                                ▲─────────────a client logged in───┘
 
-Clients are handed over only in the phase `ready`. In any other phase they wait here, so a client that races a cluster's
+Clients are handed over only in the phase `serving`. In other phases they wait here, so a client that races a cluster's
 falling asleep is served by the next process. Every decision is made in `_schedule`, which runs after each change and
 sets one timer. With all clusters asleep and no work due, nothing runs.
 """
@@ -15,28 +15,14 @@ import contextlib
 import logging
 import math
 import os
-import signal
 import socket
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from typing import Literal
 
-from deploy.service.channel import (
-    Cancel,
-    Channel,
-    Client,
-    Forked,
-    RelayedClient,
-    Reload,
-    Sleep,
-    Start,
-    Status,
-    Stopped,
-    Stopping,
-)
+from deploy.service.channel import Cancel, Client, RelayedClient, Reload, Sleep, Start, Status
 from deploy.service.clusters import ClusterStore
-from deploy.service.fork_server import ForkServer
+from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
 from deploy.service.wake_file import read_wake_time
 from frontend.errors import SqlError
@@ -52,22 +38,13 @@ PAUSE_SECONDS = (0.1, 30.0)
 """The (first, longest) pause before a cluster that has failed is started again. Each failure doubles it."""
 FAILURES_HIDDEN = 2
 """Clients wait through the pauses after this many failures in a row. During later pauses they get an error."""
-HEALTHY_SECONDS = 10.0
-"""A process that has been ready for this long ends a series of failures."""
 _FULL_RETRY_SECONDS = 0.02
 
 
 @dataclass(eq=False)
-class _Process:
-    channel: Channel
-    number: int
-    following: asyncio.Task[None] = field(init=False)
-    phase: Literal["starting", "ready", "leaving", "stopping"] = "starting"
-    pid: int = 0
+class _Process(Child):
     sleep_at: float | None = None
     private_bytes: int = STARTING_BYTES
-    ready_at: float = math.inf
-    kill_at: float = math.inf
 
 
 @dataclass(eq=False)
@@ -115,7 +92,8 @@ class Supervisor:
         self._bytes_max = max(settings.awake_bytes_max or host_bytes // 2, STARTING_BYTES)
         for record in store.all():
             if (wake_at := read_wake_time(store.directory(record.identifier))) is not None:
-                self._clusters[record.identifier] = _Cluster(record.identifier, due_at=_monotonic(wake_at))
+                due_at = time.monotonic() + wake_at - time.time()
+                self._clusters[record.identifier] = _Cluster(record.identifier, due_at=due_at)
         self._changed()
 
     def is_awake(self, identifier: str) -> bool:
@@ -125,7 +103,7 @@ class Supervisor:
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
         process = self._clusters[identifier].process if identifier in self._clusters else None
-        return process is not None and process.phase == "ready" and process.channel.offer(message, client)
+        return process is not None and process.phase == "serving" and process.channel.offer(message, client)
 
     @contextlib.asynccontextmanager
     async def awake(self, identifier: str) -> AsyncIterator[None]:
@@ -193,7 +171,7 @@ class Supervisor:
         return None
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
-        while cluster.process is None or cluster.process.phase != "ready":
+        while cluster.process is None or cluster.process.phase != "serving":
             waiter: asyncio.Future[SqlError | None] = self._loop.create_future()
             cluster.waiters.add(waiter)
             self._changed()
@@ -226,11 +204,13 @@ class Supervisor:
         idle: list[_Process] = []
         for cluster in list(self._clusters.values()):
             if (process := cluster.process) is not None:
-                # An unread heartbeat means that it was the service that stalled, for example after Ctrl-Z.
-                if now >= process.kill_at and not process.channel.has_input():
-                    self._kill(cluster.identifier, process)
+                if process.kill_if_hung(now):
+                    facts = {"cluster": cluster.identifier}
+                    logger.error("cluster %s: killing a process that hangs", cluster.identifier, extra={"facts": facts})
+                    if not process.pid:
+                        self._forks.close()  # it is the fork server that hangs
                 times.append(process.kill_at)
-                if process.phase == "ready" and process.sleep_at is not None and not cluster.holds:
+                if process.phase == "serving" and process.sleep_at is not None and not cluster.holds:
                     idle.append(process)
             elif (refusal := self._refusal(cluster.identifier)) or not (cluster.waiters or cluster.due_at < math.inf):
                 cluster.answer(refusal)
@@ -250,12 +230,12 @@ class Supervisor:
             times.append(self._next_start_at)
         for process in sorted(idle, key=lambda each: each.sleep_at or 0.0):
             assert process.sleep_at is not None
-            # Processes that are leaving will make room, so they do not count.
-            if now < process.sleep_at and not self._shortage(len(wanted), "starting", "ready"):
+            # Processes that are retiring will make room, so they do not count.
+            if now < process.sleep_at and not self._shortage(len(wanted), "starting", "serving"):
                 times.append(process.sleep_at)
                 break
             if process.channel.offer(Sleep(process.sleep_at)):
-                process.phase = "leaving"
+                process.phase = "retiring"
         if self._timer is None and min(times) < math.inf:
             self._timer = self._loop.call_later(min(times) - now, self._schedule)
 
@@ -287,34 +267,25 @@ class Supervisor:
 
     async def _follow(self, cluster: _Cluster, process: _Process) -> None:
         """Apply the messages of a process until it exits."""
-        stopped = None
-        while (message := (await process.channel.receive())[0]) is not None:
-            match message:
-                case Forked():
-                    process.pid = message.pid
-                case Status() if process.phase != "stopping":
-                    process.sleep_at = message.sleep_at
-                    process.private_bytes = max(message.private_bytes, STARTING_BYTES)
-                    process.ready_at = min(process.ready_at, time.monotonic())
-                    process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
-                    if process.phase == "starting" or message.is_refusal:
-                        process.phase = "ready"
-                        cluster.answer(None)
-                case Stopping():
-                    process.phase = "stopping"
-                case Stopped():
-                    stopped = message
+        async for message in process.messages():
+            if isinstance(message, Status) and process.phase != "stopping":
+                process.sleep_at = message.sleep_at
+                process.private_bytes = max(message.private_bytes, STARTING_BYTES)
+                process.ready_at = min(process.ready_at, time.monotonic())
+                process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
+                if process.phase == "starting" or message.is_refusal:
+                    process.phase = "serving"
+                    cluster.answer(None)
             self._changed()
-        process.channel.socket.close()
         del self._processes[process.number]
         cluster.process = None
-        if stopped is not None or time.monotonic() - process.ready_at > HEALTHY_SECONDS:
+        if process.is_healthy:
             cluster.failures = 0
-        if stopped is None:
+        if process.due_at is None:
             self._failed(cluster, "its process ended unexpectedly")
         else:
             logger.info("cluster %s: asleep", cluster.identifier, extra={"facts": {"cluster": cluster.identifier}})
-            cluster.due_at = math.inf if stopped.wake_at is None else _monotonic(stopped.wake_at)
+            cluster.due_at = process.due_at
         # A cluster that is wanted again queues behind the others, which may have evicted it.
         self._clusters[cluster.identifier] = self._clusters.pop(cluster.identifier)
         self._changed()
@@ -330,23 +301,8 @@ class Supervisor:
         cluster.answer(self._refusal(cluster.identifier))
         self._changed()
         if (process := cluster.process) is not None:
-            process.phase = "stopping"
-            process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
-            process.channel.socket.shutdown(socket.SHUT_WR)
+            process.stop(SILENT_SECONDS_MAX)
             await asyncio.shield(process.following)
-
-    def _kill(self, identifier: str, process: _Process) -> None:
-        logger.error("cluster %s: killing a process that hangs", identifier, extra={"facts": {"cluster": identifier}})
-        process.phase, process.kill_at = "stopping", math.inf
-        if not process.pid:
-            self._forks.close()  # it is the fork server that hangs
-            return
-        with contextlib.suppress(ProcessLookupError):  # it has just exited
-            os.kill(process.pid, signal.SIGKILL)
-
-
-def _monotonic(unix_time: float) -> float:
-    return time.monotonic() + unix_time - time.time()
 
 
 def _cannot_connect(reason: str, hint: str) -> SqlError:

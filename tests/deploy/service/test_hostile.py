@@ -167,7 +167,7 @@ def test_a_stall_of_the_service_does_not_kill_its_clusters(tmp_path: Path) -> No
                 Channel(theirs).offer(Status(None, 0))  # this heartbeat arrives while the service is suspended
                 process.kill_at = 0.0
                 processes._schedule()
-                assert process.phase == "ready"
+                assert process.phase == "serving"
 
     asyncio.run(stall())
 
