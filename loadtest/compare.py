@@ -21,13 +21,11 @@ from __future__ import annotations
 import argparse
 import json
 import re
-import signal
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass, replace
 from itertools import product
@@ -37,8 +35,9 @@ from typing import NamedTuple
 from loadtest import replicated as three_nodes
 from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
 from loadtest.cpu_time import cpu_time_seconds
+from loadtest.node_process import START, NodeProcess
 from loadtest.postgresql import PostgresServer, client
-from loadtest.target import Target, foreign_environment, free_port
+from loadtest.target import Target, free_port
 
 SCRIPTS = {"select-only": ["-S"], "tpcb-like": [], "simple-update": ["-N"]}
 PROTOCOLS = ("simple", "prepared")
@@ -77,35 +76,19 @@ class Cell:
 
 @contextmanager
 def boreal_server(
-    command: list[str] | None = None, environment: dict[str, str] | None = None, kept: Path | None = None
+    command: Sequence[str] = START, environment: dict[str, str] | None = None, kept: Path | None = None
 ) -> Iterator[Target]:
     """Run `boreal start` for the duration of the `with` block.
 
     The data directory is temporary, unless `kept` names a directory to use and keep.
     """
-    port, http_port = free_port(), free_port()
-    began = time.perf_counter()
     with tempfile.TemporaryDirectory(prefix="boreal-compare-") if kept is None else nullcontext(kept) as directory:
-        process = subprocess.Popen(
-            [
-                *(command or [sys.executable, "-m", "deploy.cli", "start"]),
-                *("--data", str(directory), "--pg-port", str(port), "--http-port", str(http_port)),
-            ],
-            stdout=subprocess.PIPE,
-            env={**foreign_environment(), **(environment or {})},
-            text=True,
-        )
+        node = NodeProcess(Path(directory), environment, command=command)
         try:
-            assert process.stdout is not None
-            if "ready" not in process.stdout.readline():
-                raise RuntimeError("boreal did not start")
-            yield Target("Boreal", "127.0.0.1", port, process.pid, time.perf_counter() - began)
+            node.start()
+            yield Target("Boreal", "127.0.0.1", node.port, node.pid, node.ready_seconds)
         finally:
-            process.send_signal(signal.SIGTERM)
-            try:
-                process.wait(30)
-            except subprocess.TimeoutExpired:
-                process.kill()
+            node.stop()
 
 
 @contextmanager

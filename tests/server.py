@@ -10,8 +10,6 @@ from __future__ import annotations
 import json
 import os
 import resource
-import select
-import signal
 import subprocess
 import sys
 import tempfile
@@ -23,6 +21,7 @@ from typing import IO
 
 import psycopg
 
+from loadtest.node_process import NodeProcess
 from loadtest.target import foreign_environment, free_port
 from tests.fork_server import ForkedProcess
 from tests.portable import PORTABLE
@@ -50,7 +49,7 @@ def slowness() -> float:
     return max(1.0, min(seconds) / LIBRARIES_SECONDS)
 
 
-class Server:
+class Server(NodeProcess):
     """A `boreal start` process on free ports, with its own directory.
 
     Attributes:
@@ -59,37 +58,33 @@ class Server:
             defaults to the variable `TEST_LOCALE`, or else to C, which the oracle has. "" is the node's own default.
             `analytics_bytes_max` is too small for columns by default, except with tiny thresholds, because elapsed CPU
             time would decide whether a test of the row engine exercises it.
-        environment: Additional environment variables for the process.
         module: The module to run; `tests.tiny_thresholds` if the variable `TINY_THRESHOLDS` is set.
         checkout: The source tree to run from.
         python: The interpreter to run.
         descriptors_max: The limit on open files; 0 inherits the limit of this process.
         may_fork: Start the process with `tests.fork_server`, unless `environment` or one of the last three attributes
             is set. Clear this to measure the time or the memory that a start takes.
-        ready_seconds: The time from the last start until the node reported that it was ready.
         log_offset: The size of `log` at the last start.
         behind: With `SCALE_OUT`, the cluster of which this is the gateway. It starts, stops and dies with this node.
     """
 
+    log: Path
+    ready_seconds_max = READY_SECONDS_MAX
+    stop_seconds_max = 30.0
+
     def __init__(self, directory: Path | None = None, **settings: str) -> None:
         self._temporary = None if directory else tempfile.TemporaryDirectory(prefix="boreal-test-")
-        self.directory = directory or Path(self._temporary.name if self._temporary else "")
+        directory = directory or Path(self._temporary.name if self._temporary else "")
+        super().__init__(directory, log=directory / "log")
         if "OPTIMIZATIONS_OFF" in os.environ:
             settings.setdefault("optimizations_off", os.environ["OPTIMIZATIONS_OFF"])
         self.settings = settings
-        self.environment: dict[str, str] = {}
         self.module = "tests.tiny_thresholds" if "TINY_THRESHOLDS" in os.environ else "deploy.cli"
         self.checkout = CHECKOUT
         self.python = sys.executable
         self.descriptors_max = 0
         self.may_fork = True
-        self.port = free_port()
-        self.http_port = free_port()
-        self.process: subprocess.Popen[bytes] | ForkedProcess | None = None
-        self.ready_seconds = 0.0
-        self.log = self.directory / "log"
         self.log_offset = 0
-        self._launched_at = 0.0
         self.behind: ScaleOut | None = None
         if os.environ.get("SCALE_OUT") and not {"roles", "members"} & set(settings):
             self.become_gateway()
@@ -121,21 +116,15 @@ class Server:
         """Start or restart the node and wait until it is ready. Raise RuntimeError if it does not start."""
         start_together([*(self.behind.nodes if self.behind is not None else ()), self])
 
-    def launch(self) -> None:
-        """Start the process without waiting for it."""
-        self._launched_at = time.perf_counter()
+    def _spawn(self, options: list[str], log: IO[bytes]) -> subprocess.Popen[bytes] | ForkedProcess:
         settings = {f"BOREAL_{name.upper()}": value for name, value in self.settings.items()}
         if self.checkout == CHECKOUT:  # an older build may not know the setting
             settings.setdefault("BOREAL_CHECK_PLANS", "true")
             if self.module != "tests.tiny_thresholds":
                 settings.setdefault("BOREAL_ANALYTICS_BYTES_MAX", "1")
             settings.setdefault("BOREAL_LOCALE", os.environ.get("TEST_LOCALE", "C"))
-        self.directory.mkdir(parents=True, exist_ok=True)
-        ports = ["--pg-port", str(self.port), "--http-port", str(self.http_port)]
-        self.log_offset = self.log.stat().st_size if self.log.exists() else 0
-        with self.log.open("ab") as log:
-            arguments = [self.module, "start", "--data", str(self.data), *ports]
-            self.process = self._run(arguments, {**self.environment, **settings}, log)
+        self.log_offset = self.log.stat().st_size
+        return self._run([self.module, "start", *options], {**self.environment, **settings}, log)
 
     def _run(
         self, arguments: list[str], variables: dict[str, str], stderr: IO[bytes]
@@ -156,26 +145,12 @@ class Server:
             preexec_fn=self._limit if self.descriptors_max else None,
         )
 
-    def wait_until_ready(self) -> None:
-        """Wait for the launched node's first line. Kill it and raise RuntimeError unless that says it is ready."""
-        assert self.process is not None
-        assert self.process.stdout is not None
-        ready, _, _ = select.select([self.process.stdout], [], [], READY_SECONDS_MAX)
-        line = self.process.stdout.readline() if ready else b""
-        if b"ready" not in line:
-            self.kill()
-            raise RuntimeError(f"boreal did not start: {self.log.read_text()}")
-        self.ready_seconds = time.perf_counter() - self._launched_at
-
     def _limit(self) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (self.descriptors_max, self.descriptors_max))
 
     def kill(self) -> None:
         """Kill the process with SIGKILL and wait for it to exit."""
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
-            self.process = None
+        super().kill()
         if self.behind is not None:
             self.behind.kill()
 
@@ -183,10 +158,7 @@ class Server:
         """Send SIGTERM, wait for the process to exit, and return its exit status (0 if it is not running)."""
         if self.process is None:
             return 0
-        self.process.send_signal(signal.SIGTERM)
-        status = self.process.wait(30)
-        self.process = None
-        return status or (self.behind.stop() if self.behind is not None else 0)
+        return super().stop() or (self.behind.stop() if self.behind is not None else 0)
 
     def verify(self) -> dict[str, object]:
         """Run `boreal verify --json` on the stopped node and return the report."""
@@ -204,24 +176,20 @@ class Server:
     @property
     def resident_bytes(self) -> int:
         """Return the resident memory of the process."""
-        assert self.process is not None
-        pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
+        pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
     @property
     def busy_seconds(self) -> float:
         """Return the CPU time of the process's main thread, which runs the event loop."""
-        assert self.process is not None
-        number = self.process.pid
-        return int(Path(f"/proc/{number}/task/{number}/schedstat").read_text().split()[0]) / 1e9
+        return int(Path(f"/proc/{self.pid}/task/{self.pid}/schedstat").read_text().split()[0]) / 1e9
 
     def stopwatch(self) -> Callable[[], float]:
         """Start a stopwatch that excludes the time this process or the node waits for a CPU.
 
         See tests/stopwatch.py.
         """
-        assert self.process is not None
-        return stopwatch(self.process.pid)
+        return stopwatch(self.pid)
 
     def __enter__(self) -> Server:
         self.start()

@@ -9,8 +9,6 @@ from __future__ import annotations
 import os
 import re
 import signal
-import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -19,10 +17,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
+from loadtest.node_process import NodeProcess
 from loadtest.postgresql import PostgresServer
 from loadtest.regions.cluster import Regions
 from loadtest.single_node import memory_bytes
-from loadtest.target import Target, foreign_environment, free_port
+from loadtest.target import Target, free_port
 
 READY_SECONDS_MAX = 120.0
 _SAMPLE_SECONDS = 0.05
@@ -49,41 +48,18 @@ class Node(Protocol):
 class SingleNode:
     """A single node, run by `boreal start` with its defaults."""
 
-    def __init__(self, directory: str) -> None:
-        self._port, self._http_port = free_port(), free_port()
+    def __init__(self, node: NodeProcess) -> None:
+        self._node = node
         self.term = 0
-        self._directory = directory
-        self.target = Target("Boreal", "127.0.0.1", self._port)
-        self._process = self._start()
-
-    def _start(self) -> subprocess.Popen[str]:
-        process = subprocess.Popen(
-            [
-                *(sys.executable, "-m", "deploy.cli", "start", "--data", self._directory),
-                *("--pg-port", str(self._port), "--http-port", str(self._http_port)),
-            ],
-            stdout=subprocess.PIPE,
-            stderr=(Path(self._directory).parent / "log").open("a"),
-            env=foreign_environment(),
-            text=True,
-        )
-        assert process.stdout is not None
-        if "ready" not in process.stdout.readline():
-            raise RuntimeError("boreal did not start")
-        return process
+        self.target = Target("Boreal", "127.0.0.1", node.port)
 
     @property
     def process(self) -> int:
-        return self._process.pid
+        return self._node.pid
 
     def restart(self) -> None:
-        self.stop()
-        self._process = self._start()
-
-    def stop(self) -> None:
-        """Stop the node with SIGKILL, because a hung node does not respond to other signals."""
-        self._process.kill()
-        self._process.wait()
+        self._node.kill()
+        self._node.start()
 
 
 class Leader:
@@ -159,11 +135,12 @@ def node(kind: str) -> Iterator[Node]:
             yield Reference(server, port)
     else:
         with tempfile.TemporaryDirectory(prefix="boreal-neighbors-") as directory:
-            single = SingleNode(f"{directory}/data")
+            single = NodeProcess(Path(directory, "data"), log=Path(directory, "log"))
             try:
-                yield single
+                single.start()
+                yield SingleNode(single)
             finally:
-                single.stop()
+                single.kill()  # a hung node does not respond to other signals
 
 
 class Guard:

@@ -42,7 +42,7 @@ def _measure(shape: str, roles: Mapping[str, str], data: bytes, rows: int) -> bo
 def _cpu_seconds_when_idle(nodes: Cluster) -> dict[str, float]:
     before = float("-inf")
     while True:
-        used = {name: cpu_time_seconds(node.process.pid) for name, node in nodes.items()}
+        used = {name: cpu_time_seconds(node.pid) for name, node in nodes.items()}
         if sum(used.values()) - before < IDLE_CORES:
             return used
         before = sum(used.values())

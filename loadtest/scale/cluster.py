@@ -10,32 +10,39 @@ import time
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from loadtest.target import foreign_environment, free_port
+from loadtest.node_process import START, NodeProcess
+from loadtest.target import free_port
 
 HOST = "127.0.0.1"
-STOP_SECONDS_MAX = 60.0
 SETTLE_SECONDS_MAX = 180.0
 _PROGRAM = [sys.executable, "-m", "deploy.cli"]
 
 
-@dataclass(frozen=True)
-class Node:
-    """A running node. `log` is the file of its standard error, and `data` its data directory as it sees it."""
+class Node(NodeProcess):
+    """A node of the cluster. `Cluster.add` describes the arguments."""
 
-    process: subprocess.Popen[bytes]
-    pg_port: int
-    http_port: int
     log: Path
-    data: Path
+
+    def __init__(self, data: Path, settings: Mapping[str, str], disk_bytes: int) -> None:
+        command = ["setsid", *START]  # Linux shares CPU time by session, and each node stands for a host
+        if disk_bytes:
+            script = f'mount -t tmpfs -o size={disk_bytes},mode=700 tmpfs "$0" && exec "$@"'
+            command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(data), *command]
+        environment = {f"BOREAL_{name.upper()}": value for name, value in settings.items()}
+        super().__init__(data, environment, data.with_suffix(".log"), command)
+
+    @property
+    def mounted_data(self) -> Path:
+        """Return a path to the data directory as the running node sees it."""
+        return Path(f"/proc/{self.pid}/root{self.data}")
 
     @property
     def url(self) -> str:
         """Return the connection string of a gateway."""
-        return f"postgresql://postgres@{HOST}:{self.pg_port}/postgres"
+        return f"postgresql://postgres@{HOST}:{self.port}/postgres"
 
     def get(self, path: str) -> Any:
         """Return the JSON response of the HTTP port."""
@@ -64,7 +71,7 @@ class Cluster(dict[str, Node]):
                 the node's own, and so disappears with the node.
 
         Raises:
-            SystemExit: A node did not start.
+            RuntimeError: A node did not start.
         """
         for name, settings in nodes.items():
             self._certify("node", name, "--host", HOST, "--ca", str(self._certificates))
@@ -78,17 +85,17 @@ class Cluster(dict[str, Node]):
                 "peer_key_file": str(self._certificates / f"{name}.key"),
                 "join_seconds": "60",
             }
-            self[name] = _start(self._directory / name, {**common, **settings}, disk_bytes)
-            self._stack.callback(_stop, self[name].process)
+            node = Node(self._directory / name, {**common, **settings}, disk_bytes)
+            node.launch()
+            self[name] = node
+            self._stack.callback(node.stop)
         for name in nodes:
-            output = self[name].process.stdout
-            if output is None or b"is ready" not in output.readline():
-                raise SystemExit(f"{name} did not start:\n{self[name].log.read_text()}")
+            self[name].wait_until_ready()
 
     def check(self) -> None:
         """Raise SystemExit, with the end of its log, if a node has stopped."""
         for name, node in self.items():
-            if node.process.poll() is not None:
+            if node.process is None or node.process.poll() is not None:
                 raise SystemExit(f"{name} has stopped:\n{node.log.read_text()[-3000:]}")
 
     def settled(self, quiet_seconds: float = 3.0) -> Any:
@@ -118,26 +125,3 @@ def cluster(nodes: Mapping[str, Mapping[str, str]]) -> Iterator[Cluster]:
         started = Cluster(Path(temporary), [name for name in nodes if "journal" in nodes[name]["roles"]], stack)
         started.add(nodes)
         yield started
-
-
-def _start(data: Path, settings: Mapping[str, str], disk_bytes: int) -> Node:
-    pg_port, http_port, log = free_port(), free_port(), data.with_suffix(".log")
-    environment = foreign_environment() | {f"BOREAL_{name.upper()}": value for name, value in settings.items()}
-    command = [*_PROGRAM, "start", "--data", str(data), "--pg-port", str(pg_port), "--http-port", str(http_port)]
-    if disk_bytes:
-        data.mkdir()
-        script = f'mount -t tmpfs -o size={disk_bytes},mode=700 tmpfs "$0" && exec "$@"'
-        command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(data), *command]
-    with log.open("wb") as errors:
-        process = subprocess.Popen(  # Linux shares CPU time by session, and each node stands for a host
-            command, stdout=subprocess.PIPE, stderr=errors, env=environment, start_new_session=True
-        )
-    return Node(process, pg_port, http_port, log, Path(f"/proc/{process.pid}/root{data}"))
-
-
-def _stop(process: subprocess.Popen[bytes]) -> None:
-    process.terminate()
-    try:
-        process.communicate(timeout=STOP_SECONDS_MAX)
-    finally:
-        process.kill()

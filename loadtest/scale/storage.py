@@ -79,7 +79,7 @@ def _shares(nodes: Cluster, peaks: Counter[str]) -> dict[str, float]:
     print(f"{len(storage['ranges'])} ranges, at rest after {time.monotonic() - began:.0f} s")
     print("node  replicas  share of the data  disk used now  at most")
     for node in storage["nodes"]:
-        used = shutil.disk_usage(nodes[node["name"]].data).used
+        used = shutil.disk_usage(nodes[node["name"]].mounted_data).used
         print(
             f"{node['name']:<4}  {node['replicas']:>8}  {node['size_bytes'] / total:>17.0%}  {used >> 20:>10} MB  "
             f"{peaks[node['name']] >> 20:>4} MB"
@@ -95,8 +95,8 @@ def _peak_usage(nodes: Cluster) -> Iterator[Counter[str]]:
     def sample() -> None:
         while not ended.wait(SAMPLE_SECONDS):
             for name, node in [*nodes.items()]:
-                if (node.data / "ranges").exists():  # by then the node has mounted its file system
-                    peaks[name] = max(peaks[name], shutil.disk_usage(node.data).used)
+                if (node.mounted_data / "ranges").exists():  # by then the node has mounted its file system
+                    peaks[name] = max(peaks[name], shutil.disk_usage(node.mounted_data).used)
 
     sampler = threading.Thread(target=sample)
     sampler.start()

@@ -78,7 +78,7 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
     options = ["-n", "-b", script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp"]
     with ExitStack() as stack:
-        stack.enter_context(limited({node.process.pid: quota for node in nodes.values()}))
+        stack.enter_context(limited({node.pid: quota for node in nodes.values()}))
         runs = [
             stack.enter_context(
                 subprocess.Popen([*command, node.url], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -87,9 +87,9 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
             if roles[name] == "gateways"
         ]
         time.sleep(WARM_UP_SECONDS)
-        began, before = time.time(), {name: cpu_time_seconds(node.process.pid) for name, node in nodes.items()}
+        began, before = time.time(), {name: cpu_time_seconds(node.pid) for name, node in nodes.items()}
         time.sleep(seconds)
-        ended, after = time.time(), {name: cpu_time_seconds(node.process.pid) for name, node in nodes.items()}
+        ended, after = time.time(), {name: cpu_time_seconds(node.pid) for name, node in nodes.items()}
         outputs = [each.communicate()[0] for each in runs]
     nodes.check()
     for each, output in zip(runs, outputs, strict=True):
