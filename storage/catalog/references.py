@@ -77,10 +77,16 @@ class ColumnList(msgspec.Struct, frozen=True, array_like=True):
     columns: tuple[tuple[int, str], ...]
 
 
-class ItemReference(_Reference, frozen=True, tag="item"):
-    """The columns that a FROM item had, under the names by which the text knows them. A function adds one list."""
+class ItemReference(_Reference, frozen=True, tag="item", omit_defaults=True):
+    """The columns that a FROM item had, under the names by which the text knows them. A function adds one list.
+
+    Attributes:
+        row: If the node is a row constructor instead, the fields that its elements fill. Earlier releases ignore this
+            attribute, whereas they could not decode another kind of reference.
+    """
 
     lists: tuple[ColumnList, ...]
+    row: ColumnList | None = None
 
 
 class ConstraintReference(_Reference, frozen=True, tag="constraint"):

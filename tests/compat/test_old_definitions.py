@@ -159,6 +159,37 @@ def test_listed_changes(upgraded: Upgraded, number: int) -> None:
             assert outcome_of(earlier.boreal, probe) in (expected, ([], "40001", set())), (CHANGES[number], probe)
 
 
+def test_stars_and_rows_of_build_3582c461() -> None:
+    """That build stored references, but kept some stars and had none for row values."""
+    node = Server()
+    with checkout("3582c461") as old_build, Oracle() as oracle:
+        this_build, node.checkout = node.checkout, old_build
+        servers = Upgraded((node.dsn, oracle.dsn), [])
+        with node:
+            with servers.connect("postgres") as both:
+                both.require("""
+                    CREATE TYPE mood AS ENUM ('sad'); CREATE TYPE pair AS (x int, y int);
+                    CREATE TABLE a AS SELECT 1 AS n, 'sad'::mood AS m; CREATE TABLE b (p pair DEFAULT ROW(1, 2));
+                    CREATE VIEW v AS SELECT q.*, '(1,sad)'::a::text, (ROW(1, 2)::pair).y
+                        FROM a, LATERAL (VALUES (a.*, 7)) q;
+                    CREATE VIEW w AS SELECT j.to_json FROM (a CROSS JOIN (SELECT 1 AS o) s) j;
+                    CREATE FUNCTION f() RETURNS json BEGIN ATOMIC
+                        WITH u AS (UPDATE a SET n = n RETURNING *) SELECT to_json(u) FROM u; END""")
+            assert node.stop() == 0
+            node.checkout = this_build
+            node.start()
+            for change in (
+                "ALTER TABLE a ADD secret int",
+                "ALTER TABLE a RENAME n TO o",
+                "ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'",
+                "ALTER TYPE pair DROP ATTRIBUTE x, ADD ATTRIBUTE z int",
+            ):
+                with servers.connect("postgres") as both:
+                    both.require(f"BEGIN; {change}")
+                    for probe in ("SELECT *, f() FROM v, w", "INSERT INTO b DEFAULT VALUES RETURNING *"):
+                        assert outcome_of(both.boreal, probe) == outcome_of(both.oracle, probe), (change, probe)
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_renames(upgraded: Upgraded, seed: int) -> None:
     with upgraded.connect(f"seed{seed}") as both:

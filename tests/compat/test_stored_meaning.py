@@ -1,7 +1,8 @@
 """Storing an expression or a query does not change its result.
 
 Method: run the scripts in sql/. Store each query as a view, and each expression of a simple query as a policy. The
-view, and the texts that a dump would have, must give the rows of the original.
+view, and the texts that a dump would have, must give the rows of the original. They must still do so after a table of
+the query has gained columns, or its columns have been renamed, with names that the query already uses.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import islice, product
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +18,7 @@ import psycopg
 import pytest
 from psycopg.pq import TransactionStatus
 
+from frontend.builtin.keywords import quote_identifier
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
@@ -31,6 +34,11 @@ _SKIPPED = re.compile(
 )
 """Queries that see the probe, vary, or have system columns, which a policy cannot use."""
 _STATE = "SELECT current_user, current_setting('search_path'), current_setting('restrict_nonsystem_relation_kind')"
+RENAMES_MAX = 4
+_COLUMNS = """SELECT attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    WHERE attrelid = to_regclass(%s) AND relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+_TEXT_BODIES = "SELECT 1 FROM pg_proc WHERE proname = ANY (%s) AND oid >= 16384 AND prosrc <> ''"
+"""The routines whose bodies are strings, which do not follow renames."""
 _CANNOT_BE_STORED = ("42803", "42P20", "0A000", "42809", "42P16", "42701")
 """Aggregates, window functions and sets in a policy, a policy on a view, and pseudo-types or equal names in a view."""
 
@@ -81,9 +89,42 @@ def _differences(connection: Connection, sql: str) -> Iterator[str]:
                 if error.sqlstate not in _CANNOT_BE_STORED:
                     yield f"{ddl}\n  {error.sqlstate} {error}"
                 continue
-            for (text,) in connection.execute(stored.encode()).fetchall():
-                found = _rows(connection, text)
-                yield "" if found == expected else f"{query}\n  {text}\n  {expected!s:.200}\n  {found!s:.200}"
+            for change in ["", *_changes(connection, query)]:
+                with connection.transaction(force_rollback=True):
+                    try:
+                        connection.execute(change.encode())
+                    except psycopg.Error as error:
+                        if "its meaning" in str(error) or error.sqlstate == "XX000":
+                            yield f"{ddl}\n  {change}\n  {error}"
+                        continue
+                    for (text,) in connection.execute(stored.encode()).fetchall():
+                        found = _rows(connection, text)
+                        report = f"{query}\n  {change}\n  {text}\n  {expected!s:.200}\n  {found!s:.200}"
+                        yield "" if found == expected else report
+
+
+def _changes(connection: Connection, sql: str) -> Iterator[str]:
+    """Yield DDL that must not affect a stored query. Tables that are also used as row types are left alone."""
+    nodes = list(ast.nodes(parse(sql)[0].statement))
+    columns = [node for node in nodes if isinstance(node, ast.ColumnReference) and node.names]
+    lists = [node.elements for node in nodes if isinstance(node, ast.Row)]
+    lists += [row for node in nodes if isinstance(node, ast.Select) for row in node.values or ()]
+    lists += [[node.expression] for node in nodes if isinstance(node, ast.Target)]
+    expanded = {id(node) for each in lists for node in each}
+    names = {node.names[-1] for node in columns if not (node.star and id(node) in expanded)}
+    rows = names | {node.names[-1] for node in nodes if isinstance(node, ast.TypeName)}
+    items = [node for node in nodes if isinstance(node, ast.TableItem)]
+    typed = {item.relation.name for item in items if {item.relation.name, item.alias and item.alias.name} & rows}
+    calls = [node.names[-1] for node in nodes if isinstance(node, ast.FunctionCall)]
+    if connection.execute(_TEXT_BODIES, [calls]).fetchall():
+        return
+    for table in map(quote_identifier, sorted({item.relation.name for item in items} - typed - {"one_row"})):
+        own = [name for (name,) in connection.execute(_COLUMNS, [table])]
+        new = [*map(quote_identifier, sorted(names - {*own, "tableoid", "xmin"})), "added"]
+        if own:
+            yield f"ALTER TABLE {table} " + ", ".join([f"ADD {name} int" for name in new])
+        for old, name in islice(product([each for each in own if each in names], new), RENAMES_MAX):
+            yield f"ALTER TABLE {table} RENAME {quote_identifier(old)} TO {name}"
 
 
 @pytest.mark.long

@@ -251,6 +251,8 @@ def _record_to_row(
             "Input has too few columns." if len(fields) > len(expression.fields) else "Input has too many columns."
         )
         raise error
+    if binding.spelling is not None and not binding.view_depth:
+        binding.spelling.rows[expression.position] = target
     converted = []
     for place, (item, field) in enumerate(zip(expression.fields, fields, strict=True)):
         value = coerce_to(binding, item, field.type, field.typmod, context)

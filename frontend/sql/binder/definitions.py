@@ -27,6 +27,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, CompositeType, Table, View
 from storage.catalog.references import (
     SEPARATOR,
+    ColumnList,
     ColumnReference,
     ConstraintReference,
     ItemReference,
@@ -115,9 +116,11 @@ def _current(catalog: Catalog, reference: Reference) -> Hashable:
             return ""
         case ColumnReference(oid=oid, number=number):
             found = attributes_of(objects.get(oid))[number - 1 : number]
-            return found[0].name if found and not found[0].dropped else None
+            return (objects[oid].name, found[0].name) if found and not found[0].dropped else None
+        case ItemReference(row=ColumnList(oid=oid)):
+            return (live_columns(objects.get(oid)),)
         case ItemReference(lists=lists):
-            return tuple([_live_columns(objects.get(each.oid)) if each.oid else each.columns for each in lists])
+            return tuple([live_columns(objects.get(each.oid)) if each.oid else each.columns for each in lists])
         case ObjectReference(kind="function", oid=oid):
             exists = oid in objects or not is_routine(oid)
             return written_name(catalog, function_by_oid(catalog, oid)) if exists else None
@@ -127,7 +130,7 @@ def _current(catalog: Catalog, reference: Reference) -> Hashable:
         case ObjectReference(kind=kind, oid=oid):
             item: Any = objects.get(oid)
             if kind == "row":
-                return item and (item.name, _live_columns(item))
+                return item and (item.name, live_columns(item))
             return item and (objects[item.schema].name, item.name)
         case ConstraintReference(oid=oid, constraint=constraint):
             table = objects.get(oid)
@@ -142,11 +145,12 @@ def _current(catalog: Catalog, reference: Reference) -> Hashable:
                 return None
 
 
-def _live_columns(item: object) -> _Columns:
+def live_columns(item: object) -> _Columns:
+    """Return (number, name) for those of `attributes_of(item)` that are not dropped."""
     return tuple([(column.number, column.name) for column in attributes_of(item) if not column.dropped])
 
 
-def _unused(name: str, used: set[str]) -> str:
+def unused_name(name: str, used: set[str]) -> str:
     """Return `name` with the first numeric suffix that is not in `used`, and add it there."""
     fresh = next(each for number in count(1) if (each := f"{name[:55]}_{number}") not in used)
     used.add(fresh)
@@ -180,11 +184,17 @@ class _Renaming:
         unnamed = [(node, label(node.expression, {})) for node in self.of(ast.Target) if not node.alias]
         columns = [(each, now) for each, now in references if isinstance(each, ColumnReference)]
         self.whole_rows = [self.at(each.position, ast.ColumnReference) for each, _ in columns if not each.oid]
-        items = [(each, now) for each, now in references if isinstance(each, ItemReference)]
+        items = [(each, now) for each, now in references if isinstance(each, ItemReference) and each.lists]
         changed = [(each, now) for each, now in items if now != tuple([one.columns for one in each.lists])]
         aliased = self._alias_columns(changed, [each for each, _ in columns if each.oid]) if changed else set()
         column_names = {name for _, now in items for listed in now for _, name in listed}
         own: dict[str, str] = {}
+        outer = [(self.at(each.position, _COLUMN_NODES), now) for each, now in columns if each.oid and not each.item]
+        bare = [
+            (node, table)
+            for node, (table, name) in outer
+            if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and node.names != [name]
+        ]
         for reference, now in references:
             if isinstance(reference, ObjectReference) and reference.kind == "row":
                 own[reference.name] = now[0]
@@ -192,10 +202,12 @@ class _Renaming:
             elif not isinstance(reference, ColumnReference) or (reference.oid and reference.item not in aliased):
                 self._rename(reference, now)
         self._rename_ranges({old: new for old, new in own.items() if old != new})
+        for node, table in bare:
+            self._qualify(node, table, {id(each) for each, _ in outer})
         for node in self.whole_rows:
             if len(node.names) == 1 and not node.star and node.names[0] in column_names:
                 node.star = True
-                self._replace(node, ast.Coalesce([node]))  # In a list, a bare star would be expanded.
+                replace_node(self.nodes, node, ast.Coalesce([node]))  # In a list, a bare star would be expanded.
         for target, name in unnamed:
             if label(target.expression, {}) != name and not _is_expanded(target.expression):
                 target.alias = name
@@ -222,16 +234,49 @@ class _Renaming:
                 self.at(position, ast.ConflictTarget).constraint = now
             case ValueReference():
                 self.at(position, ast.Constant).value = now
+            case ItemReference(row=ColumnList(columns=columns)) if dict(columns).keys() != dict(now[0]).keys():
+                row = self.at(position, ast.Row)
+                elements = dict(zip(dict(columns), row.elements, strict=True))
+                row.elements, row.explicit = [elements.get(number, ast.Constant("null")) for number, _ in now[0]], True
             case ColumnReference(is_step=True):
-                self.at(position, ast.InsertColumn).steps[0] = now
+                self.at(position, ast.InsertColumn).steps[0] = now[1]
             case ColumnReference():
                 node = self.at(position, _COLUMN_NODES)
                 if isinstance(node, ast.ColumnReference):
-                    node.names[-1] = now
+                    node.names[-1] = now[1]
                 elif not isinstance(node, ast.FunctionCall):
-                    node.name = now
-                elif node.names != [now]:  # The new name may be that of a function.
-                    self._replace(node, ast.FieldSelection(node.arguments[0], now))
+                    node.name = now[1]
+                elif node.names != [now[1]]:  # The new name may be that of a function.
+                    replace_node(self.nodes, node, ast.FieldSelection(node.arguments[0], now[1]))
+
+    def _qualify(self, column: ast.ColumnReference, table: str, own: set[int]) -> None:
+        """Qualify a renamed column of a policy's row or a statement's target, which cannot have column aliases.
+
+        FROM items that hide the qualifier get another name. `own` has the `id` of all column names of such rows.
+        """
+        around = [each for each in self.of(ast.Statement) if any(node is column for node in ast.nodes(each))]
+        writes = [getattr(each, "target", each) for each in around if not isinstance(each, ast.Select)]
+        if not any(map(from_items, around)) or not (writes or isinstance(self.tree, ast.Expression)):
+            return
+        name = (writes and range_name(writes[-1])) or table
+        column.names.insert(0, name)
+        hiding = next((each for each in around if name in map(range_name, ast.nodes(from_items(each)))), None)
+        fresh = unused_name(name, {range_name(item) or "" for item, _ in self.ranges})
+        for node in list(ast.nodes(hiding)):
+            if isinstance(node, ast.ColumnReference) and id(node) not in own:
+                width = len(_qualifier(node)) or sum(node is each for each in self.whole_rows)
+                if node.names[:width][-1:] == [name]:
+                    node.names[:width] = [fresh]
+            elif isinstance(node, ast.Locking):
+                node.relations = [ast.RelationName(fresh) if each.name == name else each for each in node.relations]
+            elif range_name(node) == name and not any(node is each for each in writes):
+                self._name_item(node, fresh)
+
+    def _name_item(self, item: Any, name: str) -> None:
+        if isinstance(item, ast.JoinItem) and item.alias is None:
+            item.using_alias = name
+        else:
+            item.alias = ast.Alias(name, item.alias.columns if item.alias else [])
 
     def _alias_columns(
         self, changed: Sequence[tuple[ItemReference, Sequence[_Columns]]], columns: Iterable[ColumnReference]
@@ -245,13 +290,17 @@ class _Renaming:
             node.name for node in written if isinstance(node, ast.FieldSelection) and node.position not in followed
         }
         every = fixed | {label(node, {}) for node in written}
+        has_several_rows = len(self.ranges) > 1 or isinstance(self.tree, ast.Expression)  # A policy has its own.
         exposed = fixed | {
             node.names[-1]
             for node in self.of(ast.ColumnReference)
-            if node.names and (node.position not in followed or (len(node.names) == 1 and len(self.ranges) > 1))
+            if node.names and (node.position not in followed or (len(node.names) == 1 and has_several_rows))
         }
         labels = {target.alias or label(target.expression, {}) for target in self.of(ast.Target)}
         joins = [(join.alias, _leaves(join)) for join in self.of(ast.JoinItem) if join.alias is not None]
+        # The items that are read as a whole. "" stands for all.
+        whole = {"".join(node.names[-1:]) for node in self.of(ast.ColumnReference) if node.star}
+        whole.update([node.names[0] for node in self.whole_rows])
         aliased = set()
         for reference, now in changed:
             item, name = next(pair for pair in self.ranges if _item_position(pair[0]) == reference.position)
@@ -259,28 +308,56 @@ class _Renaming:
             pairs = [(old.get(number), new) for old, listed in zip(known, now, strict=True) for number, new in listed]
             renamed = [(old, new) for old, new in pairs if old != new]
             around = [alias for alias, leaves in joins if any(leaf is item for leaf in leaves)]
+            # The row of a join or of several functions has no named type that could gain fields.
+            records = {alias.name for alias in around} | ({name} if len(known) > 1 else set())
+            is_record = bool(records) and not whole.isdisjoint({"", *records})
+            may_be_hidden = sum(other == name for _, other in self.ranges) > 1
             if not (
                 around
+                or is_record
+                or (may_be_hidden and any(old in exposed for old, _ in renamed))
                 or (item.alias is not None and item.alias.columns)
                 or any(old in fixed or new in exposed or (old and new in labels) for old, new in renamed)
             ):
                 continue
             aliased.add(reference.position)
             used = every | {old for listed in known for old in listed.values()}
-            shown = [old or (new if new not in used else _unused(new, used)) for old, new in pairs]
+            shown = [old or (new if new not in used else unused_name(new, used)) for old, new in pairs]
             used.update(shown)
-            item.alias = ast.Alias(name, shown)
-            if any(alias.columns for alias in around):  # They name the join's columns by position.
-                self._keep_columns(item, [old for listed in known for old in listed.values()])
+            item.alias = ast.Alias(self._distinct_name(item, name) if may_be_hidden else name, shown)
+            then = {(at, number): old for at, listed in enumerate(known) for number, old in listed.items()}
+            keys = [(at, number) for at, listed in enumerate(now) for number, _ in listed]
+            if keys != list(then) and (is_record or any(alias.columns for alias in around)):  # Positions matter.
+                shown[:] = [unused_name(each, used) if each in shown[:at] else each for at, each in enumerate(shown)]
+                inner = dict(zip(keys, shown, strict=True))
+                self._keep_columns(item, list(then.values()), [inner.get(key) for key in then])
         return aliased
 
-    def _keep_columns(self, item: ast.TableItem | ast.FunctionItem, names: Sequence[str]) -> None:
+    def _distinct_name(self, item: Any, name: str) -> str:
+        """Return a name for an item's alias. Only without aliases can `s1.t` and `s2.t` be in one FROM clause."""
+        for statement in self.of(ast.Statement) if isinstance(item, ast.TableItem) and item.alias is None else ():
+            items = [
+                getattr(statement, "target", None),
+                *[leaf for each in from_items(statement) for leaf in _leaves(each, into_aliases=False)],
+            ]
+            if any(each is item for each in items) and list(map(range_name, items)).count(name) > 1:
+                fresh = unused_name(name, {each for _, each in self.ranges})
+                self.ranges = [(each, fresh if each is item else old) for each, old in self.ranges]
+                for node in ast.nodes(statement):
+                    if isinstance(node, ast.ColumnReference) and _qualifier(node)[-2:] == [item.relation.schema, name]:
+                        node.names[: len(_qualifier(node))] = [fresh]
+                return fresh
+        return name
+
+    def _keep_columns(
+        self, item: ast.TableItem | ast.FunctionItem, names: Sequence[str], sources: Sequence[str | None]
+    ) -> None:
         """Replace a FROM item with a subquery that has exactly the columns that the item once had."""
         assert item.alias is not None
-        values = [ast.ColumnReference([name]) if name in item.alias.columns else ast.Constant("null") for name in names]
+        values = [ast.ColumnReference([name]) if name else ast.Constant("null") for name in sources]
         query = ast.Select(targets=list(map(ast.Target, values, names)), from_=[item])
         wrapped = ast.SubqueryItem(query, ast.Alias(item.alias.name), lateral=isinstance(item, ast.FunctionItem))
-        self._replace(item, wrapped)
+        replace_node(self.nodes, item, wrapped)
         self.ranges.append((wrapped, item.alias.name))
 
     def _rename_ranges(self, forced: dict[str, str]) -> None:
@@ -294,12 +371,12 @@ class _Renaming:
         qualified = [
             (node.names, len(_qualifier(node)) - 1) for node in self.of(ast.ColumnReference) if _qualifier(node)
         ]
-        qualified += [(node.names, 0) for node in self.whole_rows if not node.star]
+        qualified += [(node.names, 0) for node in self.whole_rows if not _qualifier(node)]
         locked = [name for clause in self.of(ast.Locking) for name in clause.relations]
         needed = {names[0] for names, place in qualified if not place} | {each.name for each in locked}
         used = needed | {name for _, name in self.ranges}
         mapping = dict(forced)
-        mapping.update({new: _unused(new, used) for new in forced.values() if new in used})
+        mapping.update({new: unused_name(new, used) for new in forced.values() if new in used})
         used.update(forced.values())
         for item, old in self.ranges:
             new = _own_name(item)
@@ -309,12 +386,8 @@ class _Renaming:
                 used.add(new)
         for item, old in self.ranges:
             name, own = mapping.get(old, old), _own_name(item)
-            if isinstance(item, ast.JoinItem) and item.alias is None:
-                item.using_alias = name
-            elif item.alias is not None:
-                item.alias.name = name
-            elif name != own and (isinstance(item, ast.FunctionItem) or old in needed or own in used):
-                item.alias = ast.Alias(name)
+            if own is None or (name != own and (isinstance(item, ast.FunctionItem) or old in needed or own in used)):
+                self._name_item(item, name)
             relation: Any = getattr(item, "relation", None)
             for names, place in qualified if relation is not None else ():
                 if place and names[place - 1 : place + 1] == [relation.schema, old]:
@@ -325,10 +398,17 @@ class _Renaming:
         for each in locked:
             each.name = mapping.get(each.name, each.name)
 
-    def _replace(self, old: ast.Node, new: ast.Node) -> None:
-        for parent in self.nodes:
-            for field in parent.__struct_fields__:
-                setattr(parent, field, _replaced(getattr(parent, field), old, new))
+
+def replace_node(parents: Iterable[ast.Node], old: ast.Node, new: ast.Node) -> None:
+    """Replace a child of any of these nodes."""
+    for parent in parents:
+        for field in parent.__struct_fields__:
+            setattr(parent, field, _replaced(getattr(parent, field), old, new))
+
+
+def from_items(node: ast.Node) -> list[ast.FromItem]:
+    """Return the FROM or USING list of a statement, or [] for other nodes."""
+    return node.using if isinstance(node, ast.Delete) else getattr(node, "from_", [])
 
 
 def _replaced(value: object, old: ast.Node, new: ast.Node) -> object:
@@ -369,5 +449,7 @@ def _item_position(item: Any) -> int:
     return 0 if isinstance(item, ast.JoinItem) else position
 
 
-def _leaves(item: ast.FromItem) -> list[ast.FromItem]:
-    return [*_leaves(item.left), *_leaves(item.right)] if isinstance(item, ast.JoinItem) else [item]
+def _leaves(item: ast.FromItem, *, into_aliases: bool = True) -> list[ast.FromItem]:
+    if isinstance(item, ast.JoinItem) and (into_aliases or item.alias is None):
+        return [leaf for side in (item.left, item.right) for leaf in _leaves(side, into_aliases=into_aliases)]
+    return [item]

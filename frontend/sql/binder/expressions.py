@@ -124,6 +124,7 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
         return found
     call = _field_as_function(query, scopes.whole_row(item[1], item[0], position), name, position)
     if call is not None:
+        query.binding.use_column(position, item[0], None)
         return call
     raise scopes.missing_column(query, name, relation, position)
 

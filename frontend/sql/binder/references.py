@@ -5,13 +5,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql import binder
-from frontend.sql.binder.definitions import PARSERS, attributes_of, stored_tree, value_column
+from frontend.sql.binder.coercion import coerce_to
+from frontend.sql.binder.definitions import PARSERS, attributes_of, live_columns, stored_tree, value_column
 from frontend.sql.binder.scopes import FunctionSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding, Variables
 from frontend.sql.parser import ast
@@ -20,7 +21,7 @@ from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.collations import find_collation
 from storage.catalog import type_oids
-from storage.catalog.objects import FIRST_USER_OID, CatalogObject, CompositeType, Routine, Table, View
+from storage.catalog.objects import FIRST_USER_OID, CatalogObject, CompositeType, Domain, Routine, Table, View
 from storage.catalog.references import (
     SEPARATOR,
     ColumnList,
@@ -32,6 +33,7 @@ from storage.catalog.references import (
     Reference,
     ValueReference,
     references_of,
+    written_text,
 )
 from storage.encoding.rows import row_encoder
 
@@ -71,30 +73,58 @@ def known_references(
     if SEPARATOR in definition.stored:
         return references_of(definition.stored)
     tree = stored_tree(catalog, definition.stored, PARSERS.get(definition.part, parse_expression))
-    return find_references(catalog, system, context, holder, definition, tree)[0]
+    bindings = bind_definition(catalog, system, context, holder, definition, tree)
+    return find_references(holder, definition, catalog, bindings)
 
 
-def find_references(
+def bind_definition(
     catalog: Catalog,
     system: SystemRelations,
     context: Context,
     holder: CatalogObject,
     definition: Definition,
     tree: Any,
-) -> tuple[list[Reference], SqlError | None]:
-    """Bind the tree of one of the definitions of `holder`, and return (its references, the first error or None)."""
+) -> list[Recording]:
+    """Bind the tree of one of the definitions of `holder`, or each of its statements."""
     own = catalog.objects[definition.table] if definition.table else holder
-    found: list[Reference] = []
-    errors = []
+    bindings = []
     for part in tree if isinstance(tree, list) else [tree]:
         variables = parameters_of(own, part) if definition.part == "body" and isinstance(own, Routine) else None
-        binding = _Recording(catalog, system, context, variables)
-        errors.append(binder.bind_stored(binding, own, part, is_trigger=definition.part == "trigger"))
-        found += binding.references(part)
+        binding = Recording(catalog, system, context, variables, part)
+        binding.error = binder.bind_stored(binding, own, part, is_trigger=definition.part == "trigger")
+        if isinstance(part, ast.Row | ast.ArrayConstructor) and not binding.error:
+            try:
+                for type_oid in set(_assigned_types(holder, definition)):
+                    if binding.spelling.rows.get(part.position):
+                        raise unsupported("one row as the default of different types", hint="Cast each row.")
+                    coerce_to(binding, binding.spelling.values[id(part)][2], type_oid, -1, "a")
+            except SqlError as error:
+                binding.error = error
+        bindings.append(binding)
+    return bindings
+
+
+def _assigned_types(holder: CatalogObject, definition: Definition) -> list[int]:
+    """Return the types to which a default or generation expression is converted when it is used."""
+    if isinstance(holder, Routine):
+        text = written_text(definition.stored)
+        return [each.type for each in holder.parameters if written_text(each.default or "") == text]
+    if definition.part in ("default", "column"):
+        return [attributes_of(holder)[definition.number - 1].type]
+    return [holder.type] if isinstance(holder, Domain) else []
+
+
+def find_references(
+    holder: CatalogObject, definition: Definition, catalog: Catalog, bindings: Sequence[Recording]
+) -> list[Reference]:
+    """Return the references of a definition, given the result of `bind_definition`."""
+    own = catalog.objects[definition.table] if definition.table else holder
+    found = [each for binding in bindings for each in binding.references()]
     has_rows = any(isinstance(each, ColumnReference) and not each.oid for each in found)
-    if (definition.table or definition.part == "body") and (has_rows or _qualifies(tree, own.name)):
+    trees = [binding.tree for binding in bindings]
+    if (definition.table or definition.part == "body") and (has_rows or _qualifies(trees, own.name)):
         found.append(ObjectReference(0, "row", own.oid, "" if definition.part == "trigger" else own.name))
-    return found, next(filter(None, errors), None)
+    return found
 
 
 def _qualifies(tree: object, name: str) -> bool:
@@ -105,17 +135,19 @@ def _qualifies(tree: object, name: str) -> bool:
     )
 
 
-class _Recording(StatementBinding):
+class Recording(StatementBinding):
     """A binding of stored text that can tell afterward what its names have meant."""
 
     spelling: ResolvedShorthand
+    error: SqlError | None = None
     expands_views = False
 
     def __init__(
-        self, catalog: Catalog, system: SystemRelations, context: Context, variables: Variables | None
+        self, catalog: Catalog, system: SystemRelations, context: Context, variables: Variables | None, tree: ast.Node
     ) -> None:
         super().__init__(catalog, (), system, context, variables=variables)
         self.row_security, self.spelling = False, ResolvedShorthand()
+        self.tree = tree
         self.extensions: dict[int, int] = {}
         self.item_of: dict[int, tuple[int, int, int]] = {}
 
@@ -124,9 +156,33 @@ class _Recording(StatementBinding):
         if extension is not None and not self.view_depth:
             self.extensions[position] = extension.oid
 
-    def references(self, tree: ast.Node) -> list[Reference]:
+    def meanings(self) -> dict[int, Hashable]:
+        """Return, by text position, the results of binding that no change of a relation or type may affect."""
+        spelling = self.spelling
+        found: dict[int, Hashable] = {}
+        for node in ast.nodes(self.tree):
+            position = node.position
+            if id(node) in spelling.stars:
+                found[position] = tuple([name for name, _ in spelling.stars[id(node)][1]])
+            elif position in spelling.rows:
+                found[position] = tuple(dict(live_columns(self._row_owner(spelling.rows[position]))))
+            elif isinstance(node, ast.ColumnReference):
+                # A name that is captured moves to another query level, or was no column before.
+                value = spelling.values.get(id(node), (None,))[-1]
+                level, depth = self.owners.get(value.id) if isinstance(value, logical.ColumnRef) else None, 0
+                while level is not None:
+                    level, depth = level.parent, depth + 1
+                item, column = spelling.scoped.get(position, (None, None))
+                is_call = column is None and len(node.names) > 1  # `join.function` passes the whole row.
+                found[position] = depth, len(item.columns) if item and item.join and is_call else 0
+        for position, (type_oid, literal) in spelling.literals.items():
+            if (relation := self.catalog.relation_of_type(type_oid)) is not None:
+                found[position] = tuple(dict(live_columns(relation))), repr(literal)
+        return found
+
+    def references(self) -> list[Reference]:
         """Return the references of the tree that has been bound."""
-        nodes = list(ast.nodes(tree))
+        nodes = list(ast.nodes(self.tree))
         targets = {id(node.target) for node in nodes if isinstance(node, ast.Update | ast.Delete)}
         items = [
             node for node in nodes if isinstance(node, ast.TableItem | ast.FunctionItem) and id(node) not in targets
@@ -204,6 +260,9 @@ class _Recording(StatementBinding):
                 yield from self._column_reference(node)
             case ast.Constant(kind="string") if position in spelling.literals:
                 yield from self._value(position, *spelling.literals[position])
+            case ast.Row() if position in spelling.rows and not ast.has_star(node):
+                if (owner := self._row_owner(spelling.rows[position])) is not None:
+                    yield ItemReference(position, (), ColumnList(owner.oid, live_columns(owner)))
             case ast.Insert():
                 yield from self._targets(node.relation, node.columns, node.on_conflict)
             case ast.Update():
@@ -216,7 +275,7 @@ class _Recording(StatementBinding):
             yield ColumnReference(node.position, *self.item_of[id(column)])
         elif item is not None and column is None:
             yield ColumnReference(node.position, 0, 0)
-        elif item is not None and column is not None:
+        elif item is not None and column is not None and (item.source or item.relation_oid):  # Not a join's alias.
             yield from self._column(
                 node.position, self.catalog.objects.get(column.relation_oid or item.relation_oid), column.name
             )

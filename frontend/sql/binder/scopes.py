@@ -19,7 +19,7 @@ from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.virtual_relations import VirtualRelation
-from frontend.sql.plan.walk import free_columns, produced_columns
+from frontend.sql.plan.walk import free_columns, produced_columns, references
 from frontend.types import oids
 from frontend.types.collations import C_COLLATION
 
@@ -510,19 +510,34 @@ def qualifier_of(query: Query, name: str, found: logical.Expression) -> str | No
 
     Return None if no qualifier would refer to that item unambiguously.
     """
-    source = query.binding.provenance[found.id][0] if isinstance(found, logical.ColumnRef) else None
+    provenance = query.binding.provenance
+    sources = {provenance[each][0] for each in references(found) if each in provenance}
+    names: list[str | None] = []
     level: Query | None = query
     while level is not None:
-        for item in level.namespace:
-            if item.name is None or not item.relation_visible or all(column.name != name for column in item.columns):
-                continue
-            if (item.source is source and source is not None) or (item.source is None and item.columns_visible):
-                same = [other for other in level.namespace if other.name == item.name and other.relation_visible]
-                return item.name if len(same) == 1 else None
-        if any(item.name == getattr(source, "alias", None) for item in level.namespace):
-            return None  # shadowed by another item with the same name
+        items = [
+            each
+            for each in level.namespace
+            if each.relation_visible and (level.lateral_active or not each.lateral_only)
+        ]
+        names += [item.name for item in items]
+        for item in items:
+            if item.join is not None:
+                is_owner = sources <= _joined(item.join)
+            elif item.source is not None:
+                is_owner = item.source in sources and isinstance(found, logical.ColumnRef)
+            else:
+                is_owner = item.columns_visible and bool(item.relation_oid)  # A view that the statement writes.
+            if is_owner and [column.type for column in item.columns if column.name == name] == [found.type]:
+                return item.name if names.count(item.name) == 1 else None
+        if any(source.query is level for source in sources):
+            break
         level = level.parent
     return None
+
+
+def _joined(source: Source) -> set[Source]:
+    return _joined(source.left) | _joined(source.right) if isinstance(source, JoinSource) else {source}
 
 
 def _check_lateral(item: NamespaceItem, position: int) -> None:
@@ -566,6 +581,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         if name == "xmax" and item.source.xmax is not None:
             return reference(item.source.xmax, position)
         raise not_written_yet(name, position)
+    if isinstance(item.source, RowSource) and item.source.query.kind == "POLICY":
+        raise unsupported(f"system column {name} of a policy's row", position=position or None)
     return None
 
 

@@ -116,6 +116,7 @@ class ResolvedShorthand:
         calls: The OID of each function, by the text position of its call.
         items: (source, columns) of each FROM item that is a relation or function, by its text position.
         scoped: (FROM item, column or None for the whole row) for each column name, by its text position.
+        rows: The composite type to which each anonymous row is converted, by its text position.
     """
 
     columns: list[tuple[ast.ColumnReference, str, Query]] = field(default_factory=list)
@@ -131,6 +132,7 @@ class ResolvedShorthand:
     calls: dict[int, int] = field(default_factory=dict)
     items: dict[int, tuple[Source, list[ScopeColumn]]] = field(default_factory=dict)
     scoped: dict[int, tuple[NamespaceItem, ScopeColumn | None]] = field(default_factory=dict)
+    rows: dict[int, int] = field(default_factory=dict)
 
 
 _RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})

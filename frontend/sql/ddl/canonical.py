@@ -19,6 +19,8 @@ from frontend.builtin.procs import procs_by_name
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import is_key
+from frontend.sql.binder.column_names import label
+from frontend.sql.binder.definitions import replace_node
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.stored_expressions import has_changing_text
 from frontend.sql.binder.types import Types
@@ -86,10 +88,16 @@ def _as_written(
     constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant) and item.position]
     normalize_literals(tree, constants, catalog, search_path)
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
-    schemas = {item.position: written_name(catalog, function_by_oid(catalog, item.proc_oid))[0] for item in calls}
-    qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
+    called = {item.position: written_name(catalog, function_by_oid(catalog, item.proc_oid)) for item in calls}
+    qualify_functions(tree, {position: schema for position, (schema, _) in called.items() if schema is not None})
     for item in ast.nodes(tree):
-        if isinstance(item, ast.ColumnReference) and not (item.star or keeps):
+        schema, name = called.get(item.position, (None, None))
+        if isinstance(item, ast.ColumnReference | ast.FieldSelection) and label(item, {}) == name:
+            if schema is not None:
+                raise unsupported(
+                    f"a call of {name}() in field notation in a stored definition", position=item.position
+                )
+        elif isinstance(item, ast.ColumnReference) and not (item.star or keeps):
             item.names = item.names[-1:]
     return deparse_expression(tree)
 
@@ -128,20 +136,66 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
     Args:
         routines: As in `frontend.sql.binder.statement.ResolvedShorthand`.
     """
+    types = Types(catalog)
 
     def cast(value: ast.Expression, oid: int) -> ast.Expression:
         if isinstance(value, ast.NamedArgument):
             return ast.NamedArgument(value.name, cast(value.value, oid))
         has_type = isinstance(value, ast.Cast) and value.position == value.operand.position  # from `_write_types`
-        if has_type or not oid or catalog.relation_of_type(oid) is not None:
+        if has_type or not oid:
             return value
-        typed = parse_expression(f"NULL::{Types(catalog).written(oid, ())}")
-        assert isinstance(typed, ast.Cast)
-        return ast.Cast(value, typed.type)
+        base, typmod = types.base(oid)
+        member, member_typmod = types.base(types.element(base) or base)
+        may_truncate = types.is_row(member) or (max(typmod, member_typmod) >= 0 and _has_length(types, member))
+        return value if may_truncate else _cast(value, oid, types)
 
     for node in list(ast.nodes(tree)) if routines else ():
         if isinstance(node, ast.FunctionCall) and node.position in routines:
             node.arguments = list(map(cast, node.arguments, routines[node.position][1]))
+
+
+def _has_length(types: Types, oid: int) -> bool:
+    """Check whether an explicit cast to a type with a modifier truncates values that an implicit cast rejects."""
+    return types.category(types.element(oid) or oid) in "SV"
+
+
+def _cast(value: ast.Expression, oid: int, types: Types) -> ast.Cast:
+    typed = parse_expression(f"NULL::{types.written(oid, (), -1)}")
+    assert isinstance(typed, ast.Cast)
+    return ast.Cast(value, typed.type)
+
+
+def construct_rows(tree: ast.Node, binding: StatementBinding) -> None:
+    """Replace the literals of relations' row types with constructors, whose elements can have references.
+
+    Raises:
+        SqlError: 0A000 for a literal of type aclitem, whose role names cannot have any.
+    """
+    assert binding.spelling is not None
+    types, catalog, nodes = binding.types, binding.catalog, list(ast.nodes(tree))
+
+    def constructed(oid: int, value: Any) -> ast.Expression:
+        if value is None:
+            return ast.Constant("null")
+        if types.row_relation(oid) is not None:
+            fields = [field.type for field in types.fields(oid) or ()]
+            return _cast(ast.Row(list(map(constructed, fields, value)), explicit=True), oid, types)
+        if catalog.relation_of_type(oid) is not None:
+            rows = [constructed(oid if isinstance(each, list) else types.element(oid), each) for each in value]
+            return _cast(ast.ArrayConstructor(rows), oid, types)
+        return ast.Constant("string", type_by_oid(oid).output(value, plain_context(catalog)))
+
+    labels = [(node, label(node.expression, {})) for node in nodes if isinstance(node, ast.Target) and not node.alias]
+    for node in nodes:
+        if isinstance(node, ast.Constant) and node.position in binding.spelling.literals:
+            oid, value = binding.spelling.literals[node.position]
+            if value and (types.element(oid) or oid) == oids.ACLITEM:
+                raise unsupported("a stored literal of type aclitem", hint="Use makeaclitem().")
+            if catalog.relation_of_type(oid) is not None:
+                replace_node(nodes, node, constructed(oid, value))
+    for target, name in labels:
+        if label(target.expression, {}) != name:
+            target.alias = name
 
 
 _NAMED_TYPES = frozenset({oids.REGCLASS, oids.REGCONFIG, oids.REGDICTIONARY})
@@ -251,6 +305,9 @@ class _Printer:
             isinstance(node, logical.ApplyTypmod) and not node.explicit
         ):
             node = node.operand
+        for each in walk_bound(node):
+            if isinstance(each, logical.ApplyTypmod) and not each.explicit and _has_length(self.types, each.type):
+                raise _NotPrinted
         return self.text(node)
 
     def text(self, node: logical.Expression) -> str:

@@ -5,26 +5,45 @@ references, and a rename needs no code for the definitions that use the object.
 
 Definitions without references come from an earlier release, or from the time of a rolling upgrade. One gets its
 references when a statement changes what its names would mean. That statement fails with 55000 during the upgrade.
+
+A statement that changes a relation or type also binds the definitions that use it, before and after the change. If one
+would mean something else, it is stored again in the current form. If that does not help, the statement fails.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.installed_extensions import installed_functions
+from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.definitions import attributes_of
-from frontend.sql.binder.references import find_references, known_references
-from frontend.sql.deparse.stored_text import current_text, private_tree
+from frontend.sql.binder.references import Recording, bind_definition, find_references, known_references
+from frontend.sql.ddl.canonical import construct_rows
+from frontend.sql.ddl.view_text import expand_stars
+from frontend.sql.deparse.stored_text import current_text, deparsed, private_tree
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, EnumType, Extension, Routine, Schema, UserType, is_temporary
+from storage.catalog.objects import (
+    FIRST_USER_OID,
+    CatalogObject,
+    CompositeType,
+    EnumType,
+    Extension,
+    Routine,
+    Schema,
+    Table,
+    UserType,
+    View,
+    is_temporary,
+)
 from storage.catalog.references import (
     SEPARATOR,
     Definition,
+    ItemReference,
     ObjectReference,
     Reference,
     definitions_of,
@@ -32,6 +51,7 @@ from storage.catalog.references import (
     references_of,
     used_oids,
     with_definitions,
+    written_text,
 )
 
 if TYPE_CHECKING:
@@ -45,6 +65,8 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
     words = _words(changed)
     for holder in list(draft.catalog.objects.values()) if words else ():
         _keep_meaning(environment, before, holder, words)
+    if words:
+        _verify_users(environment, before, oids)
     for oid in oids:
         item, old = draft.catalog.objects.get(oid), before.objects.get(oid)
         if item is None:
@@ -58,7 +80,9 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
             draft.rely_on(*sorted([record_of(draft.catalog, each) for each in used]))
         if any(each.stored != text for each, text in stored.items()):
             resolved = with_definitions(item, stored)
-            if draft.is_readable(resolved):
+            if not draft.is_readable(resolved):
+                resolved = with_definitions(item, {each: written_text(text) for each, text in stored.items()})
+            if resolved != item:
                 draft.put(resolved)
 
 
@@ -96,14 +120,31 @@ def _resolved(catalog: Catalog, context: Context, holder: CatalogObject, definit
     text = current_text(catalog, definition.stored, definition.part)
     tree = private_tree(catalog, text, definition.part)
     if SEPARATOR in definition.stored:
-        copied = private_tree(catalog, definition.stored, definition.part)
-        for call, source in zip(_calls(tree), _calls(copied), strict=True):
-            call.oid = source.oid
-    references, error = find_references(catalog, registry, context, holder, definition, tree)
-    if error is not None:
-        error.position = None
-        raise error
-    return joined(text, references)
+        _with_calls_of(private_tree(catalog, definition.stored, definition.part), tree)
+    bindings = bind_definition(catalog, registry, context, holder, definition, tree)
+    if any(each.spelling.stars or each.spelling.literals for each in _without_errors(bindings)):
+        written = deparsed(tree, text)
+        for each in bindings:
+            construct_rows(each.tree, each)
+            expand_stars(each.tree, each)
+        if (expanded := deparsed(tree, text)) != written:
+            text, tree = expanded, _with_calls_of(tree, private_tree(catalog, expanded, definition.part))
+            bindings = _without_errors(bind_definition(catalog, registry, context, holder, definition, tree))
+    return joined(text, find_references(holder, definition, catalog, bindings))
+
+
+def _without_errors(bindings: list[Recording]) -> list[Recording]:
+    for each in bindings:
+        if each.error is not None:
+            each.error.position = None
+            raise each.error
+    return bindings
+
+
+def _with_calls_of(source: Any, tree: Any) -> Any:
+    for call, original in zip(_calls(tree), _calls(source), strict=True):
+        call.oid = original.oid
+    return tree
 
 
 def _calls(tree: Any) -> list[ast.FunctionCall]:
@@ -150,6 +191,62 @@ def _keep_meaning(environment: DdlEnvironment, before: Catalog, item: CatalogObj
                 changed[each] = stored
     if changed:
         environment.draft.put(with_definitions(item, changed))
+
+
+def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[int]) -> None:
+    """Raise 0A000 unless the definitions that use the changed relations and types keep their meaning."""
+    catalog = environment.draft.catalog
+    changed = {
+        oid
+        for oid in oids
+        if isinstance(old := before.objects.get(oid), Table | View | CompositeType | EnumType)
+        and any(_changed_names(catalog, old, oid))
+    }
+    related = _with_containers(before, changed)
+    words = _words([before.objects[oid].name for oid in related])
+    for item in list(catalog.objects.values()) if related else ():
+        old, repaired = before.objects.get(item.oid), {}
+        for each in definitions_of(item):
+            used = {record_of(before, oid) for oid in used_oids(references_of(each.stored))} | {item.oid, each.table}
+            is_named = SEPARATOR not in each.stored and any(word in each.stored for word in words)
+            if old is None or not (is_named or used & related):
+                continue
+            is_kept = {each, each._replace(stored=written_text(each.stored))} & set(definitions_of(old))
+            if is_kept and not _means_the_same(before, catalog, item.oid, each):
+                repaired[each] = _resolved(before, plain_context(before), old, each)
+                if not _means_the_same(before, catalog, item.oid, each._replace(stored=repaired[each])):
+                    raise SqlError(
+                        "0A000",
+                        f'cannot make this change because a definition in "{item.name}" would not keep its meaning',
+                        hint="Drop that definition, and create it again after the change.",
+                    )
+        if repaired:
+            environment.draft.put(with_definitions(item, repaired))
+
+
+def _with_containers(catalog: Catalog, oids: set[int]) -> set[int]:
+    """Return these relations and types, and the objects that have columns, parameters or results of them."""
+    found = set(oids)
+    for item in catalog.objects.values() if oids else ():
+        parts = (item, *attributes_of(item), *(item.parameters if isinstance(item, Routine) else ()))
+        types = {getattr(each, "type", 0) for each in parts}
+        if any(each >= FIRST_USER_OID and record_of(catalog, each) in oids for each in types):
+            found.add(item.oid)
+    return found if found == oids else _with_containers(catalog, found)
+
+
+def _means_the_same(before: Catalog, after: Catalog, holder: int, definition: Definition) -> bool:
+    """Check whether a definition binds alike in two catalogs. One that was already invalid has no meaning to lose."""
+    meanings: list[dict[int, Hashable]] = []
+    for catalog in (before, after):
+        tree = private_tree(catalog, definition.stored, definition.part)
+        bindings = bind_definition(catalog, registry, plain_context(catalog), catalog.objects[holder], definition, tree)
+        if any(each.error for each in bindings):
+            return catalog is before
+        meanings.append({position: value for each in bindings for position, value in each.meanings().items()})
+    then, now = meanings
+    followed = {each.position for each in references_of(definition.stored) if isinstance(each, ItemReference)}
+    return all(then[position] == now[position] for position in then.keys() & now.keys() - followed - {0})
 
 
 def _functions(references: Sequence[Reference]) -> list[Reference]:

@@ -262,10 +262,9 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
         columns = {column.number: column.name for column in table.columns}
         text = canonical_text(condition, columns, environment.draft.catalog, node, path)
     else:
-        assert binding.spelling is not None
         spell_out(tree, binding)
         _omit_own_schema(tree, table, references)
-        relations |= frozenset(qualify_expression(tree, environment, binding.spelling))
+        relations |= frozenset(qualify_expression(tree, environment))
         text = deparse_expression(tree)
     return _Condition(text, relations, _uses(references, relations))
 
@@ -274,7 +273,7 @@ def _stored(environment: DdlEnvironment, table: Table, text: str) -> _Condition:
     """Bind an already stored condition to recompute its dependencies."""
     node = stored_expression(environment.draft.catalog, text)
     _, references, _ = _bind(environment, table, node, STORED_PATH)
-    relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment, ResolvedShorthand()))
+    relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment))
     return _Condition(text, relations, _uses(references, relations))
 
 

@@ -13,7 +13,7 @@ from frontend.sql.binder.references import parameters_of
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
 from frontend.sql.ddl.canonical import spell_out
-from frontend.sql.ddl.view_text import qualify_expression
+from frontend.sql.ddl.view_text import name_subqueries, qualify_expression
 from frontend.sql.deparse.stored_text import body_text
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_standard_body
@@ -36,6 +36,7 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         if not isinstance(statement, ast.Select | ast.Insert | ast.Update | ast.Delete):
             name = "MERGE" if isinstance(statement, ast.Merge) else "a utility statement"
             raise unsupported(f"{name} in an unquoted SQL function body")
+        name_subqueries(statement)
         variables = parameters_of(routine, statement)._replace(is_stored=False)
         binding = StatementBinding(catalog, path, registry, environment.context, variables=variables)
         binding.row_security, binding.spelling = False, ResolvedShorthand()
@@ -46,7 +47,7 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
             node.names = [routine.name, *names]
         for insert, names in binding.spelling.inserts:
             insert.columns = insert.columns or [ast.InsertColumn(name) for name in names]
-        relations = set(qualify_expression(statement, environment, binding.spelling))
+        relations = set(qualify_expression(statement, environment))
         for each in binding.required_privileges():
             if each.relation.oid in relations:
                 columns |= {(each.relation.oid, number) for number in (*each.inserted, *each.updated)}

@@ -9,7 +9,8 @@ from __future__ import annotations
 from copy import deepcopy
 from typing import TYPE_CHECKING
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.definitions import from_items, range_name, unused_name
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import qualifier_of
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
@@ -32,28 +33,26 @@ def qualify_view(query: ast.Select, environment: DdlEnvironment) -> list[int]:
     binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
     binding.row_security = False
     binding.spelling = ResolvedShorthand()
+    name_subqueries(query)
     bind_query(binding, query, None)
     if query.with_ is not None and not all(isinstance(table.query, ast.Select) for table in query.with_.tables):
         raise SqlError("0A000", "views must not contain data-modifying statements in WITH")
-    writer = _Qualifier(environment, binding.spelling)
+    expand_stars(query, binding)
+    writer = _Qualifier(environment)
     writer.query(query, ())
     return list(writer.relations)
 
 
-def qualify_expression(expression: ast.Node, environment: DdlEnvironment, spelling: ResolvedShorthand) -> list[int]:
-    """Qualify the names in an expression's subqueries in place. Return the OIDs of the user relations named.
-
-    `spelling` records how the binder resolved each name, and must come from binding this same tree object.
-    """
-    writer = _Qualifier(environment, spelling)
+def qualify_expression(expression: ast.Node, environment: DdlEnvironment) -> list[int]:
+    """Qualify the names in an expression's subqueries in place. Return the OIDs of the user relations named."""
+    writer = _Qualifier(environment)
     writer.inside(expression, ())
     return list(writer.relations)
 
 
 class _Qualifier:
-    def __init__(self, environment: DdlEnvironment, spelling: ResolvedShorthand) -> None:
+    def __init__(self, environment: DdlEnvironment) -> None:
         self.environment = environment
-        self.spelling = spelling
         self.relations: dict[int, None] = {}
 
     def query(self, node: ast.Select, scope: Scope) -> None:
@@ -64,7 +63,6 @@ class _Qualifier:
                 self.query(branch, scope)
         for item in node.from_:
             self.item(item, scope)
-        node.targets = [expanded for target in node.targets for expanded in self.target(node, target)]
         for name in node.__struct_fields__:
             if name not in ("with_", "left", "right", "from_", "position"):
                 self.inside(getattr(node, name), scope)
@@ -93,9 +91,6 @@ class _Qualifier:
         elif isinstance(value, ast.FromItem):
             self.item(value, scope)
         elif isinstance(value, ast.Node):
-            if isinstance(value, ast.Row):
-                targets = [each for element in value.elements for each in self.target(None, ast.Target(element))]
-                value.elements = [each.expression for each in targets]
             for name in value.__struct_fields__:
                 self.inside(getattr(value, name), scope)
         elif isinstance(value, list):
@@ -135,32 +130,59 @@ class _Qualifier:
             name.schema = candidate
             return
 
-    # ── stars ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def target(self, query: ast.Select | None, target: ast.Target) -> list[ast.Target]:
-        """Return a target unchanged, or a star expanded to the columns that the binder resolved for it."""
-        node = target.expression
-        if id(node) not in self.spelling.stars:
+def name_subqueries(tree: ast.Node) -> None:
+    """Give an alias to each subquery in FROM that has none, so that its columns can be qualified."""
+    used = {range_name(node) or "" for node in ast.nodes(tree)}
+    for node in ast.nodes(tree):
+        if isinstance(node, ast.SubqueryItem) and node.alias is None:
+            name = "unnamed_subquery"
+            node.alias = ast.Alias(unused_name(name, used) if name in used else name)
+            used.add(name)
+
+
+def expand_stars(tree: ast.Node, binding: StatementBinding) -> None:
+    """Replace the stars in a tree that `binding` has bound with the columns that they stand for."""
+
+    def targets(written: list[ast.Target], items: list[ast.FromItem]) -> list[ast.Target]:
+        return [each for target in written for each in _expanded(binding, items, target)]
+
+    def values(written: list[ast.Expression]) -> list[ast.Expression]:
+        return [each.expression for each in targets(list(map(ast.Target, written)), [])]
+
+    for node in reversed(list(ast.nodes(tree))):  # The operand of `(…).*` must be expanded before it is copied.
+        match node:
+            case ast.Row():
+                node.elements = values(node.elements)
+            case ast.Select():
+                node.targets = targets(node.targets, node.from_)
+                node.values = node.values and list(map(values, node.values))
+            case ast.Insert():
+                node.returning = targets(node.returning, [ast.TableItem(node.relation)])
+            case ast.Update() | ast.Delete():
+                node.returning = targets(node.returning, [node.target, *from_items(node)])
+
+
+def _expanded(binding: StatementBinding, sources: list[ast.FromItem], target: ast.Target) -> list[ast.Target]:
+    """Return a target unchanged, or a star expanded to the columns that the binder resolved for it."""
+    assert binding.spelling is not None
+    node = target.expression
+    if id(node) not in binding.spelling.stars:
+        return [target]
+    level, columns = binding.spelling.stars[id(node)]
+    names = [name for name, _ in columns]
+    if isinstance(node, ast.FieldSelection):
+        if len(set(names)) < len(names):
             return [target]
-        level, columns = self.spelling.stars[id(node)]
-        names = [name for name, _ in columns]
-        if isinstance(node, ast.FieldSelection):
-            return [
-                ast.Target(expression=ast.FieldSelection(operand=deepcopy(node.operand), name=name)) for name in names
-            ]
-        assert isinstance(node, ast.ColumnReference)
-        leaves = [leaf for item in (query.from_ if query else ()) for leaf in _leaves(item)]
-        if node.names or (len(leaves) == 1 and leaves[0] is not None):
-            return _columns(node.names, names)
-        if None in leaves:
-            types = Types(self.environment.draft.catalog)
-            return [_spelled(level, name, value, names.count(name) > 1, types) for name, value in columns]
-        items = {item.name: item for item in level.namespace if item.relation_visible}
-        return [
-            column
-            for leaf in leaves
-            for column in _columns([leaf or ""], [column.name for column in items[leaf].columns])
-        ]
+        return [ast.Target(ast.FieldSelection(deepcopy(node.operand), name)) for name in names]
+    assert isinstance(node, ast.ColumnReference)
+    leaves = [leaf for item in sources for leaf in _leaves(item)]
+    if node.names or (len(leaves) == 1 and leaves[0] is not None):
+        return _columns(node.names, names)
+    if None in leaves or len(set(leaves)) < len(leaves):
+        return [_spelled(level, name, value, names.count(name) > 1, binding.types) for name, value in columns]
+    items = {item.name: item for item in level.namespace if item.relation_visible}
+    return [each for leaf in leaves for each in _columns([leaf or ""], [column.name for column in items[leaf].columns])]
 
 
 def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bool, types: Types) -> ast.Target:
@@ -184,6 +206,9 @@ def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bo
         return None if None in parts else ast.Coalesce([part for part in parts if part is not None])
 
     spelled = expression(found)
+    if spelled is None and ambiguous:
+        feature = f'a stored * that includes columns named "{column}" which no qualifier distinguishes'
+        raise unsupported(feature, hint="Give the FROM items or their columns aliases.")
     is_merged = not isinstance(spelled, ast.ColumnReference)
     if spelled is None or (is_merged and not ambiguous):
         return _column([column])
@@ -193,7 +218,7 @@ def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bo
 def _columns(qualifier: list[str], names: list[str]) -> list[ast.Target]:
     """Return the targets for the columns of one FROM item.
 
-    If two columns have the same name, the star is kept. Such an item is not a table, so it never gains columns.
+    If two columns have the same name, the star is kept. `stored_tree` hides the columns that such an item gains.
     """
     if len(set(names)) < len(names):
         return [ast.Target(expression=ast.ColumnReference(names=qualifier, star=True))]
@@ -206,11 +231,6 @@ def _column(names: list[str]) -> ast.Target:
 
 def _leaves(item: ast.FromItem) -> list[str | None]:
     """Return the names that can qualify a FROM item's columns, with None for a join that merges columns."""
-    match item:
-        case ast.TableItem(alias=alias, relation=relation):
-            return [relation.name if alias is None else alias.name]
-        case ast.SubqueryItem(alias=ast.Alias(name=name)) | ast.FunctionItem(alias=ast.Alias(name=name)):
-            return [name]
-        case ast.JoinItem(natural=False, using=[], alias=None, left=left, right=right):
-            return [*_leaves(left), *_leaves(right)]
-    return [None]
+    if isinstance(item, ast.JoinItem) and item.alias is None:
+        return [None] if item.natural or item.using else [*_leaves(item.left), *_leaves(item.right)]
+    return [range_name(item)]

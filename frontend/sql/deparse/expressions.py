@@ -308,6 +308,8 @@ class ExpressionDeparser:
     def _subscript(self, node: ast.Subscript) -> str:
         base = node.operand
         text = self._column(base) if isinstance(base, ast.ColumnReference) else self._indirection_base(base)
+        if isinstance(base, ast.Subscript):  # Adjacent subscripts would address the dimensions of one array.
+            text = f"({text})"
         return text + self._indexes(node.indexes)
 
     def _indexes(self, indexes: list[ast.Index]) -> str:

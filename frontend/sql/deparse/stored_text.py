@@ -52,11 +52,12 @@ def comparable(catalog: Catalog, stored: str | None) -> str | None:
 @lru_cache(maxsize=4000)
 def _text(stored: str, part: str, names: Names) -> str:
     parser, written = PARSERS.get(part, parse_expression), written_text(stored)
-    before, now = [_deparsed(tree, written) for tree in (parser(written), renamed_tree(stored, parser, names))]
+    before, now = [deparsed(tree, written) for tree in (parser(written), renamed_tree(stored, parser, names))]
     return written if before == now else now
 
 
-def _deparsed(tree: Any, written: str) -> str:
+def deparsed(tree: Any, written: str) -> str:
+    """Return the text of a definition's tree, which was parsed from `written`."""
     if isinstance(tree, list):
         return body_text(tree, is_return=written.startswith("RETURN"))
     return deparse_query(tree) if isinstance(tree, ast.Select) else deparse_expression(tree)

@@ -22,3 +22,14 @@ SELECT make_interval(days => i), '1'::interval hour, interval '1:30' minute to s
 SELECT CASE i WHEN -2 THEN b ELSE 'x' END, CASE WHEN i > 0 THEN d END::text, ARRAY[a, a], ARRAY[d]::text, a[1:1], left(s, 2) FROM t;
 SELECT concat(NULL, 'a'), concat(VARIADIC a), s || i, a || '{3}', pg_typeof('a')::text, pg_typeof(NULL)::text, text(i), "numeric"(i) FROM t;
 SELECT (SELECT (SELECT s)), (SELECT (SELECT i))::text FROM t;
+SELECT (a[2:2])[1], (a[1:2])[2:2] FROM t;
+CREATE TABLE one (id int, own text);
+CREATE TABLE two (id int, who text);
+INSERT INTO one VALUES (1, 'ann');
+INSERT INTO two VALUES (1, 'bob');
+SELECT EXISTS (SELECT FROM two one WHERE who = own), (SELECT who || own FROM (SELECT 'x' AS who)) FROM one;
+SELECT (SELECT who || own FROM (two CROSS JOIN (SELECT) s) one), ROW(one.*) FROM one;
+SELECT (SELECT who || own FROM two j) FROM (one CROSS JOIN (SELECT) s) j;
+SELECT to_json(j), j.to_json, j.* FROM (one JOIN two USING (id)) j;
+SELECT * FROM (one CROSS JOIN two) j;
+SELECT v.* FROM one, LATERAL (VALUES (one.*, 'last')) v;
