@@ -1,1 +1,1 @@
-"""The gateway: the PostgreSQL protocol, the SQL engine, sessions, change streams and HTTP."""
+"""The frontend: the PostgreSQL protocol, the SQL engine, sessions, change streams and HTTP."""

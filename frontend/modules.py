@@ -5,6 +5,6 @@ from pkgutil import iter_modules
 
 
 def import_all(package: str) -> None:
-    """Import every module of a package, so that a new one need not be listed anywhere."""
+    """Import every module of a package and its subpackages, so that a new one need not be listed anywhere."""
     for module in iter_modules(import_module(package).__path__):
-        import_module(f"{package}.{module.name}")
+        (import_all if module.ispkg else import_module)(f"{package}.{module.name}")

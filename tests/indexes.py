@@ -12,7 +12,7 @@ from typing import Any
 
 from frontend.evaluation.context import plain_context
 from frontend.sql import functions
-from frontend.sql.ddl.table_rewrite import writes_maker
+from frontend.sql.ddl.table_parts.table_rewrite import writes_maker
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Index, Table
 from storage.encoding import keys

@@ -10,7 +10,7 @@ from deploy.cli.main import main
 from tests.tiny_thresholds import replace_constants
 
 TIMEOUTS = {
-    "frontend.gateway.region": {"ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0, "PROBES_MAX": 10**6},
+    "frontend.services.region": {"ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0, "PROBES_MAX": 10**6},
     "journal.remote.channel": {"SILENT_SECONDS": 3600.0},
 }
 

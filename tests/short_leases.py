@@ -7,5 +7,5 @@ from tests.tiny_thresholds import replace_constants
 
 if __name__ == "__main__":
     leases = {"RENEWAL_SECONDS": 2.0, "EXPIRY_SECONDS": 12.0, "GRACE_SECONDS": 4.0}
-    replace_constants({"frontend.gateway.node_leases": leases})
+    replace_constants({"frontend.services.node_leases": leases})
     main()

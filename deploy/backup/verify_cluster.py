@@ -26,7 +26,7 @@ from deploy.backup.range_copies import RETRY_SECONDS, copy_replica, locate, scra
 from deploy.backup.replay import backup_events, download_view
 from deploy.backup.target import OtherHistory
 from deploy.data.verify import RangesReport, replica_problems
-from frontend.sql.ddl.integrity import check_integrity, key_text
+from frontend.sql.ddl.maintenance.integrity import check_integrity, key_text
 from journal.errors import BorealError, CorruptData
 from journal.event import Event
 from storage.base_snapshot import CACHE_BYTES

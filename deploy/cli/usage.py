@@ -163,7 +163,7 @@ def _of_node(target: Target, groups: Sequence[str], hours: range) -> Report:
 
 def _of_service(directory: Path, groups: Sequence[str], hours: range) -> Report:
     """Read the files that the clusters have saved. Each is a single node, so they hold all of its usage."""
-    from frontend.gateway.usage import Totals, read_saved
+    from frontend.services.usage import Totals, read_saved
 
     work: dict[tuple[str, ...], Totals] = {}
     stored: dict[str, tuple[int, float]] = {}

@@ -8,7 +8,7 @@
    of the base snapshot, which includes them (`storage.base_snapshot`). After a kill, the storage view may be a few
    events ahead of the event log, which is written after the verdicts. Those events are in the Raft log and the next
    start writes them, so they are left out of the comparison.
-4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
+4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.maintenance.integrity`).
 
 A witness has neither a storage view nor a base snapshot, and skips steps 3 and 4. A member without tables has only
 system keys to compare, and skips step 4. A storage node has no journal, so each of its ranges is only read through, and
@@ -25,7 +25,7 @@ from pathlib import Path
 
 from deploy.data.view_consumer import BASE_NAME
 from deploy.data_directory import lock
-from frontend.sql.ddl.integrity import NAMED_MAX, Integrity, check_integrity
+from frontend.sql.ddl.maintenance.integrity import NAMED_MAX, Integrity, check_integrity
 from journal.errors import CorruptData
 from journal.event import Event
 from journal.log.event_log import EventLog

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
 
 INTERVAL_SECONDS = 5
 POINTS_MAX = 3600 // INTERVAL_SECONDS
@@ -44,15 +44,15 @@ class Counters(NamedTuple):
     buckets: list[tuple[str, float]]
 
 
-def read_counters(position: int, gateway: Gateway | None) -> Counters:
+def read_counters(position: int, services: Services | None) -> Counters:
     """Return the counters of a node at this journal position. `gateway` is None if the node runs no SQL."""
-    if gateway is None:
+    if services is None:
         return Counters(time.monotonic(), (position, 0, 0, 0), [])
     from frontend.wire.codec.messages import errors_sent  # only SQL nodes load the protocol
 
-    committed = sum(each.committed for each in gateway.sessions.counts.values())
-    totals = position, committed, errors_sent["40001"], gateway.row_locks.waits_count
-    return Counters(time.monotonic(), totals, gateway.committer.commits.buckets)
+    committed = sum(each.committed for each in services.sessions.counts.values())
+    totals = position, committed, errors_sent["40001"], services.row_locks.waits_count
+    return Counters(time.monotonic(), totals, services.committer.commits.buckets)
 
 
 class MetricHistory:

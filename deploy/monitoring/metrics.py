@@ -6,7 +6,7 @@
   reachable.
 - Occurrences are counted where they happen, in a plain attribute (`self.made += 1`) or, with a label, in a
   `collections.Counter` (`errors_sent[sqlstate] += 1`), which `value` reads. Session activity is counted in the shared
-  `Gateway`; `SessionCommit._decided` is where a change is known to have committed. Counters live as long as the
+  `Services`; `SessionCommit._decided` is where a change is known to have committed. Counters live as long as the
   process, as Prometheus expects.
 - Durations are recorded where they happen, in a `journal.histogram.Histogram` (`self.commits.observe(seconds)`), which
   `value` returns.
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from deploy.data.disk_space import DiskSpace
     from deploy.data.retention import RetainedEvents, Retention
     from deploy.monitoring.loop_lag import LoopLagMonitor
-    from frontend.gateway.node_state import Gateway
-    from frontend.gateway.usage import Totals
+    from frontend.services.node_state import Services
+    from frontend.services.usage import Totals
     from journal.runtime.replica import Replica
     from journal.runtime.report import MemberReport
     from storage.ranges.placer import Placer
@@ -98,7 +98,7 @@ class Node(Protocol):
         """Return the journal replica. The node must be a member."""
 
     @property
-    def gateway(self) -> Gateway | None:
+    def services(self) -> Services | None:
         """Return the state of the SQL sessions, or None if the node runs no SQL."""
 
     @property
@@ -138,33 +138,33 @@ class Metric(NamedTuple):
         return tuple(self.name + ending for ending in endings[self.kind])
 
 
-def transactions_open(gateway: Gateway) -> int:
+def transactions_open(services: Services) -> int:
     """Count the sessions that are inside a transaction block."""
-    return sum(session.transaction_status != "I" for session in gateway.sessions.open)
+    return sum(session.transaction_status != "I" for session in services.sessions.open)
 
 
-def lock_waiting(gateway: Gateway) -> int:
+def lock_waiting(services: Services) -> int:
     """Count the sessions that are waiting for a lock."""
-    return sum(bool(client.lock_wait.kind) for client in clients_of(gateway))
+    return sum(bool(client.lock_wait.kind) for client in clients_of(services))
 
 
-def _outcomes(gateway: Gateway) -> dict[str, float]:
-    counts = gateway.sessions.counts.values()
+def _outcomes(services: Services) -> dict[str, float]:
+    counts = services.sessions.counts.values()
     return {
         "committed": sum(each.committed for each in counts),
         "rolled back": sum(each.rolled_back for each in counts),
     }
 
 
-def _used(gateway: Gateway) -> Totals:
-    gateway.usage.poll()
-    return gateway.usage.totals
+def _used(services: Services) -> Totals:
+    services.usage.poll()
+    return services.usage.totals
 
 
 def _dpus(node: Node) -> dict[str, float] | None:
-    if node.gateway is None:
+    if node.services is None:
         return None
-    used = _used(node.gateway)
+    used = _used(node.services)
     return {kind: getattr(used, f"{kind}_dpu") for kind in Dpus._fields}
 
 
@@ -183,9 +183,9 @@ def _backup(value: Callable[[BackupRecord], float]) -> Callable[[Node], float | 
     return read
 
 
-def _served(value: Callable[[Gateway], float]) -> Callable[[Node], float | None]:
+def _served(value: Callable[[Services], float]) -> Callable[[Node], float | None]:
     """Build a metric callback that reads the gateway, and returns None on a node that runs no SQL."""
-    return lambda node: None if node.gateway is None else value(node.gateway)
+    return lambda node: None if node.services is None else value(node.services)
 
 
 def _replicated(value: Callable[[Replica], float | Histogram]) -> Callable[[Node], float | Histogram | None]:
@@ -217,8 +217,8 @@ def _remote(value: Callable[[RemoteStore], float | Labelled]) -> Callable[[Node]
     """Build a metric callback that reads the store of a stateless gateway, and returns None on any other node."""
 
     def read(node: Node) -> float | Labelled | None:
-        is_stateless = node.gateway is not None and node.config.kind == "gateway"
-        return value(cast("RemoteStore", node.gateway.view.store)) if node.gateway and is_stateless else None
+        is_stateless = node.services is not None and node.config.kind == "gateway"
+        return value(cast("RemoteStore", node.services.view.store)) if node.services and is_stateless else None
 
     return read
 
@@ -301,7 +301,7 @@ METRICS: tuple[Metric, ...] = (
             "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication "
             "and queuing."
         ),
-        lambda node: None if node.gateway is None else node.gateway.committer.commits,
+        lambda node: None if node.services is None else node.services.committer.commits,
     ),
     Metric(
         "boreal_replication_lag_seconds",
@@ -415,21 +415,21 @@ METRICS: tuple[Metric, ...] = (
         _backup(lambda record: record.is_overdue(time.time())),
     ),
     Metric(
-        "boreal_sessions", "gauge", "Connected client sessions.", _served(lambda gateway: len(gateway.sessions.open))
+        "boreal_sessions", "gauge", "Connected client sessions.", _served(lambda services: len(services.sessions.open))
     ),
     Metric("boreal_transactions_open", "gauge", "Sessions inside a transaction block.", _served(transactions_open)),
     Metric(
         "boreal_transactions",
         "counter",
         "Client transactions on this node, including read-only ones, by outcome: `committed` or `rolled back`.",
-        lambda node: None if node.gateway is None else _outcomes(node.gateway),
+        lambda node: None if node.services is None else _outcomes(node.services),
         labels=("outcome",),
     ),
     Metric(
         "boreal_followers",
         "gauge",
         "Change stream (CDC) consumers on this node: HTTP streams and replication connections.",
-        _served(lambda gateway: len(gateway.backend.stream.followers) if gateway.backend.stream is not None else 0),
+        _served(lambda services: len(services.backend.stream.followers) if services.backend.stream is not None else 0),
     ),
     Metric(
         "boreal_errors",
@@ -443,13 +443,13 @@ METRICS: tuple[Metric, ...] = (
         "boreal_lock_waits",
         "counter",
         "Number of times a session has waited for a row lock, a DDL lock or an advisory lock.",
-        _served(lambda gateway: gateway.row_locks.waits_count),
+        _served(lambda services: services.row_locks.waits_count),
     ),
     Metric(
         "boreal_deadlocks",
         "counter",
         "Deadlocks detected. In each, one statement failed with `40P01`.",
-        _served(lambda gateway: gateway.row_locks.deadlocks.total()),
+        _served(lambda services: services.row_locks.deadlocks.total()),
     ),
     Metric(
         "boreal_view_position",
@@ -497,13 +497,13 @@ METRICS: tuple[Metric, ...] = (
             "How far the oldest open snapshot is behind the newest one. Row versions superseded since then cannot be "
             "garbage-collected."
         ),
-        _served(lambda gateway: (gateway.view.snapshot - gateway.oldest_snapshot()) / 1e6),
+        _served(lambda services: (services.view.snapshot - services.oldest_snapshot()) / 1e6),
     ),
     Metric(
         "boreal_cached_plans",
         "gauge",
         "Plans in the shared plan caches.",
-        _served(lambda gateway: len(gateway.planner.plans.entries) + len(gateway.planner.prepared_plans.entries)),
+        _served(lambda services: len(services.planner.plans.entries) + len(services.planner.prepared_plans.entries)),
     ),
     Metric(
         "boreal_view_memtable_bytes",
@@ -527,13 +527,13 @@ METRICS: tuple[Metric, ...] = (
         "boreal_reads_by_clock",
         "gauge",
         "1 if strong reads use the `clock` read path; 0 if they ask the leader or need no confirmation.",
-        _served(lambda gateway: gateway.backend.reads.path == "clock"),
+        _served(lambda services: services.backend.reads.path == "clock"),
     ),
     Metric(
         "boreal_clock_trusted",
         "gauge",
         "1 if comparison with the other members' clocks shows that this host's clock is within its error bound.",
-        _served(lambda gateway: gateway.backend.reads.clock_trusted),
+        _served(lambda services: services.backend.reads.clock_trusted),
     ),
     Metric(
         "boreal_clock_distrusted",
@@ -563,43 +563,43 @@ METRICS: tuple[Metric, ...] = (
         "gauge",
         "Longest time that a single callback blocked the event loop in the last one to two minutes, measured in "
         "CPU time and accurate to about 8 ms.",
-        _served(lambda gateway: gateway.watchdog.longest_slice_seconds if gateway.watchdog is not None else 0),
+        _served(lambda services: services.watchdog.longest_slice_seconds if services.watchdog is not None else 0),
     ),
     Metric(
         "boreal_copies",
         "gauge",
         "Forked workers currently running. Each runs one long or expensive statement.",
-        _served(lambda gateway: len(gateway.workers.running)),
+        _served(lambda services: len(services.workers.running)),
     ),
     Metric(
         "boreal_copies_made",
         "counter",
         "Long or expensive statements that were offloaded to a forked worker.",
-        _served(lambda gateway: gateway.workers.made),
+        _served(lambda services: services.workers.made),
     ),
     Metric(
         "boreal_copies_hung",
         "counter",
         "Forked workers that were killed because they stopped making progress.",
-        _served(lambda gateway: gateway.workers.hung),
+        _served(lambda services: services.workers.hung),
     ),
     Metric(
         "boreal_columnar_tables",
         "gauge",
         "Tables that the DuckDB process has as columns.",
-        _served(lambda gateway: gateway.columns.table_count),
+        _served(lambda services: services.columns.table_count),
     ),
     Metric(
         "boreal_columnar_queries",
         "counter",
         "Queries that DuckDB has answered, wholly or in part.",
-        _served(lambda gateway: gateway.columns.outcomes["answered"]),
+        _served(lambda services: services.columns.outcomes["answered"]),
     ),
     Metric(
         "boreal_columnar_refusals",
         "counter",
         "Attempts that DuckDB has not answered, because of an error, a limit or the snapshot.",
-        _served(lambda gateway: gateway.columns.outcomes["refused"]),
+        _served(lambda services: services.columns.outcomes["refused"]),
     ),
     Metric(
         "boreal_dpus",
@@ -612,19 +612,19 @@ METRICS: tuple[Metric, ...] = (
         "boreal_statement_read_bytes",
         "counter",
         "Bytes of rows and index entries that statements have read, cached or not.",
-        _served(lambda gateway: _used(gateway).bytes_read),
+        _served(lambda services: _used(services).bytes_read),
     ),
     Metric(
         "boreal_statement_written_bytes",
         "counter",
         "Bytes of rows and index entries that statements have written, committed or not.",
-        _served(lambda gateway: _used(gateway).bytes_written),
+        _served(lambda services: _used(services).bytes_written),
     ),
     Metric(
         "boreal_sessions_over_budget",
         "gauge",
         "Sessions whose statement is delayed because their role has exceeded `boreal.dpu_per_minute`.",
-        _served(lambda gateway: sum(client.throttle.is_waiting for client in clients_of(gateway))),
+        _served(lambda services: sum(client.throttle.is_waiting for client in clients_of(services))),
     ),
     Metric(
         "boreal_memory_used_bytes",

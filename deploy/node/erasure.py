@@ -38,7 +38,7 @@ from deploy.data_directory import ASIDE_NAME
 from deploy.monitoring.status import utc_text
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
-from frontend.gateway.node_leases import gateway_formats
+from frontend.services.node_leases import gateway_formats
 from journal.errors import CorruptData
 from journal.event import Verdict
 from storage.erasure import RETRY_SECONDS, erase_view, erased_us

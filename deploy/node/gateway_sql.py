@@ -13,9 +13,9 @@ from deploy.node.client import Client, write_behind
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.sql_part import SqlPart
 from deploy.node.strong_reads import RemoteReads
-from frontend.gateway.backend import Backend
-from frontend.gateway.node_leases import NodeLease, gateways_in
-from frontend.gateway.region import Region
+from frontend.services.backend import Backend
+from frontend.services.node_leases import NodeLease, gateways_in
+from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
@@ -134,7 +134,7 @@ class GatewaySql(SqlPart):
         members: dict[str, Peer] = {}
         with contextlib.suppress(ConnectionError):  # those members also connect to this gateway
             members = await self._part.client.call(SQL_MEMBERS, self.config.region)
-        await asyncio.gather(self.gateway.region.join(members), self._find_storage())
+        await asyncio.gather(self.services.region.join(members), self._find_storage())
 
     async def _find_storage(self) -> None:
         router, deadline = self._part.remote.router, time.monotonic() + self.config.join_seconds
@@ -142,4 +142,4 @@ class GatewaySql(SqlPart):
             for link in router.links.values():  # the view does this only once a second
                 router.connect(link)
             await asyncio.sleep(_POLL_SECONDS)
-        await self._part.remote.start(self.gateway.oldest_snapshot)
+        await self._part.remote.start(self.services.oldest_snapshot)

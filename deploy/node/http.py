@@ -76,13 +76,13 @@ class NodeHttpServer:
         self._sql = SqlEndpoint(partial(_listener_of, node), limits)
         routes = AdminHandlers(control).routes + self._sql.routes + console_routes(partial(_site, config, login))
         self._streams: StreamEndpoint | None = None
-        if (sql := node.sql) is not None and sql.gateway.backend.stream is not None:
-            self._streams = StreamEndpoint(sql.gateway, sql.gateway.backend.stream, login, VERSION, sql.registry)
+        if (sql := node.sql) is not None and sql.services.backend.stream is not None:
+            self._streams = StreamEndpoint(sql.services, sql.services.backend.stream, login, VERSION, sql.registry)
             routes += self._streams.routes
         browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
         self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes, history=node.history.points)
         if sql is not None:
-            sql.gateway.sessions.http_connections = self._server.connections
+            sql.services.sessions.http_connections = self._server.connections
         self.set_tls = self._server.set_tls
         self.adopt = self._server.adopt
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any
 
-from frontend.gateway.backend import Foresee
+from frontend.services.backend import Foresee
 from journal.event import Proposal, Verdict
 from journal.log.lookup import ReadableLog, place_of
 from journal.proposals.large_transaction import Chunk, LargeTransaction
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class JournalAdapter:
-    """Implementation of `frontend.gateway.backend.Journal` on the local replica or on a journal client.
+    """Implementation of `frontend.services.backend.Journal` on the local replica or on a journal client.
 
     Args:
         retries: Whether to retry proposals that were rejected during a leadership change (`journal.proposals.retry`).
@@ -77,7 +77,7 @@ class JournalAdapter:
 
 
 class HistoryAdapter:
-    """Implementation of `frontend.gateway.backend.History` on a local or remote event log."""
+    """Implementation of `frontend.services.backend.History` on a local or remote event log."""
 
     def __init__(self, log: ReadableLog, closed_us: Callable[[], int | None]) -> None:
         self._log = log

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from frontend.evaluation.strong_reads import LocalReads
-from frontend.gateway.backend import Backend
-from frontend.gateway.node_leases import gateways_in
-from frontend.gateway.region import Region
+from frontend.services.backend import Backend
+from frontend.services.node_leases import gateways_in
+from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
@@ -34,7 +34,7 @@ class MemberSql(SqlPart):
         assert view is not None
         self._replica = replica
         self._ahead = ReadAhead(view.store)
-        self._services = member.gateway_services
+        self._for_gateways = member.gateway_services
         ids = replica.transaction_ids
         backend = Backend(
             view=view,
@@ -62,18 +62,18 @@ class MemberSql(SqlPart):
         if config.members:
             self.cancel_elsewhere = replica.broadcast_note
         replica.on_note = self.registry.forwarded
-        member.slot_retention = self.gateway.slot_retention
+        member.slot_retention = self.services.slot_retention
 
     def _begin_derivation(self, txid: int, snapshot: int) -> LargeTransaction | None:
         return self._replica.begin_large(txid, snapshot) if self._replica.transport.all_read(_DERIVE_FORMAT) else None
 
     def _roster(self) -> dict[str, Peer]:
-        if self._services is None:
+        if self._for_gateways is None:
             return {}
-        return gateways_in(self.gateway.view, self.config.region) | self._services.sql_members(self.config.region)
+        return gateways_in(self.services.view, self.config.region) | self._for_gateways.sql_members(self.config.region)
 
     def _granting_leader(self) -> Peer | None:
-        return self._services.granting_leader() if self._services is not None else None
+        return self._for_gateways.granting_leader() if self._for_gateways is not None else None
 
     def leads(self) -> bool:
         """Check whether this node is the journal's leader, or holds the job lease."""
@@ -81,9 +81,9 @@ class MemberSql(SqlPart):
 
     def is_in_charge(self) -> bool:
         """Check whether this node holds the leader lease or the job lease, so that no other node can be in charge."""
-        if self._services is None:
+        if self._for_gateways is None:
             return self._replica.reads.has_lease
-        return self._services.leads_alone or super().is_in_charge()
+        return self._for_gateways.leads_alone or super().is_in_charge()
 
     def _keep_conflicts_since(self, snapshot: int) -> None:
         self._replica.machine.adjudicator.kept_since = snapshot
@@ -97,7 +97,7 @@ class MemberSql(SqlPart):
 
     def _read_ahead(self) -> None:
         """Prefetch data that is likely to be read again, in small batches."""
-        view, lifetime = self.gateway.view, self._replica.lifetime
+        view, lifetime = self.services.view, self._replica.lifetime
         if not lifetime.running:
             return
         if self._ahead.step(view.snapshot):

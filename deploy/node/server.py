@@ -82,7 +82,7 @@ from storage.view import StorageView
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
     from deploy.node.sql_part import SqlPart
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.wire.listener import Listener
 
 logger = logging.getLogger(__name__)
@@ -152,9 +152,9 @@ class Node:
         return self.journal.view
 
     @property
-    def gateway(self) -> Gateway | None:
+    def services(self) -> Services | None:
         """Return the state of the SQL sessions, or None if the node runs no SQL."""
-        return self.sql.gateway if self.sql is not None else None
+        return self.sql.services if self.sql is not None else None
 
     @property
     def listener(self) -> Listener | None:
@@ -238,7 +238,7 @@ class Node:
         if config.local_ca_directory is not None:
             context.spawn(self._renew_certificates())
         context.spawn(self.memory.run())
-        context.spawn(self.history.run(lambda: read_counters(journal.position, self.gateway)))
+        context.spawn(self.history.run(lambda: read_counters(journal.position, self.services)))
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
@@ -251,8 +251,8 @@ class Node:
         """
         self._draining = True
         self.disk.measure()  # stopping may need the space of the ballast file
-        if self.gateway is not None:
-            self.gateway.sessions.draining = True
+        if self.services is not None:
+            self.services.sessions.draining = True
         await self.journal.hand_over()
         if self.http is not None:
             await self.http.drain()
@@ -380,7 +380,7 @@ class Node:
 
     async def full_status(self) -> NodeStatus:
         """Return the status reported by `GET /status` and `boreal status`, for which a member may have to be asked."""
-        from frontend.gateway.node_leases import live_gateways  # a node without SQL needs it only here
+        from frontend.services.node_leases import live_gateways  # a node without SQL needs it only here
 
         storage, member_cluster = await asyncio.gather(self.journal.fetch_ranges(), self.journal.fetch_cluster())
         status = self.status()
@@ -397,14 +397,14 @@ class Node:
     def status(self) -> NodeStatus:
         """Return the status of this node, without the ranges."""
 
-        config, gateway = self.config, self.gateway
+        config, services = self.config, self.services
         backup = read_record(self._context.directory)
         status = NodeStatus(
             ready=self.is_ready,
             draining=self._draining,
             leader=False,
             name=config.name,
-            node_id=gateway.backend.node_id if gateway is not None else config.node_id if config.is_member else 0,
+            node_id=services.backend.node_id if services is not None else config.node_id if config.is_member else 0,
             region=config.region,
             roles=config.roles,
             kind=config.kind,

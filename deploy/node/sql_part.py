@@ -33,15 +33,15 @@ from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
 from frontend.columnar.files import ColumnFiles
 from frontend.evaluation import large_values
-from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
-from frontend.gateway.backend import Backend
-from frontend.gateway.node_leases import LeaseExpiry, has_expired_leases, has_left
-from frontend.gateway.node_state import Gateway, GatewayOptions
-from frontend.gateway.plan_cache import PLAN_BYTES_MAX
-from frontend.gateway.region import ANSWER_SECONDS_MAX
 from frontend.offload.calls import CallWorkers
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
+from frontend.services.backend import Backend
+from frontend.services.jobs.auto_analyze import AutoAnalyze, Cluster
+from frontend.services.node_leases import LeaseExpiry, has_expired_leases, has_left
+from frontend.services.node_state import NodeOptions, Services
+from frontend.services.plans.plan_cache import PLAN_BYTES_MAX
+from frontend.services.region import ANSWER_SECONDS_MAX
 from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
 from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
 from frontend.session.protocol.memory_pressure import end_largest
@@ -112,19 +112,19 @@ class SqlPart(ABC):
         backend.view.history.assume_locale(_initial_locale(self.config))
         workers = self._worker_pool(ids, backend.view)
         watchdog = Watchdog(workers, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000, context.memory.free_bytes)
-        self.gateway = gateway = self._gateway(backend, workers, watchdog, has_tls)
-        journal.oldest_snapshot = gateway.oldest_snapshot
-        self._usage_saver = UsageSaver(gateway.usage)
-        gateway.statement_statistics.load(context.directory / STATEMENTS_NAME)
+        self.services = services = self._build_services(backend, workers, watchdog, has_tls)
+        journal.oldest_snapshot = services.oldest_snapshot
+        self._usage_saver = UsageSaver(services.usage)
+        services.statement_statistics.load(context.directory / STATEMENTS_NAME)
         self._watch(watchdog)
-        context.closing.callback(gateway.index_builds.stop)  # before the watchdog and the workers
+        context.closing.callback(services.index_builds.stop)  # before the watchdog and the workers
         self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
         self._job_lease: JobLease | None = None
         if journal.endpoint is not None:
             self._job_lease = JobLease(journal.endpoint, self._job_grantor)
             self.registry.forward = self._forward_cancel
-            gateway.region.serve(_CANCEL, lambda link, key, reply: reply(self.registry.forwarded(key)))
-            context.closing.callback(gateway.region.leave)
+            services.region.serve(_CANCEL, lambda link, key, reply: reply(self.registry.forwarded(key)))
+            context.closing.callback(services.region.leave)
 
     def leads(self) -> bool:
         """Check whether this node should run the cluster-wide jobs that are harmless if two nodes briefly do."""
@@ -140,7 +140,7 @@ class SqlPart(ABC):
 
     def _job_grantor(self) -> Peer | None:
         """Return the member to ask for the job lease. Only a region's coordinator asks: it is the last to go."""
-        is_fit = self.gateway.region.coordinator is None and not (self.gateway.sessions.draining or self.waiting_for)
+        is_fit = self.services.region.coordinator is None and not (self.services.sessions.draining or self.waiting_for)
         return self._granting_leader() if is_fit else None
 
     def _forward_cancel(self, key: bytes) -> None:
@@ -150,7 +150,7 @@ class SqlPart(ABC):
             if not any(replies.values()):
                 self.cancel_elsewhere(key)
 
-        self.gateway.region.ask_all(_CANCEL, key, answered, seconds_max=ANSWER_SECONDS_MAX, is_final=bool)
+        self.services.region.ask_all(_CANCEL, key, answered, seconds_max=ANSWER_SECONDS_MAX, is_final=bool)
 
     @abstractmethod
     def _keep_conflicts_since(self, snapshot: int) -> None:
@@ -161,7 +161,7 @@ class SqlPart(ABC):
         """Return what sessions lack besides a quorum, or ""."""
         return ""
 
-    def _gateway(self, backend: Backend, workers: WorkerPool, watchdog: Watchdog, has_tls: bool) -> Gateway:
+    def _build_services(self, backend: Backend, workers: WorkerPool, watchdog: Watchdog, has_tls: bool) -> Services:
         config, directory = self.config, self.context.directory
         overflow = Overflow(
             directory / "transactions",
@@ -182,7 +182,7 @@ class SqlPart(ABC):
             column_files = ColumnFiles(
                 directory / COLUMNS_NAME, backend.view, backend.stream.log, lambda: disk.room_bytes
             )
-        options = GatewayOptions(
+        options = NodeOptions(
             transaction_bytes_max=overflow.memory_bytes_max,
             overflow=overflow,
             temporary_bytes_max=config.temporary_bytes_max,
@@ -214,15 +214,15 @@ class SqlPart(ABC):
             access_rules=partial(read_rules, config),
             name_mappings=partial(read_mappings, config),
         )
-        gateway = Gateway(backend, options, workers, watchdog)
-        self.context.memory.worker_ids = lambda: [worker.pid for worker in gateway.workers.running]
-        self.context.memory.relieve = partial(end_largest, gateway)
-        self.context.memory.cache_ids, self.context.memory.shed = gateway.columns.process_ids, gateway.columns.shed
-        self.context.closing.push_async_callback(gateway.columns.close)
-        serve_activity(gateway)
-        serve_lock_views(gateway)
-        serve_lock_waits(gateway)
-        return gateway
+        services = Services(backend, options, workers, watchdog)
+        self.context.memory.worker_ids = lambda: [worker.pid for worker in services.workers.running]
+        self.context.memory.relieve = partial(end_largest, services)
+        self.context.memory.cache_ids, self.context.memory.shed = services.columns.process_ids, services.columns.shed
+        self.context.closing.push_async_callback(services.columns.close)
+        serve_activity(services)
+        serve_lock_views(services)
+        serve_lock_waits(services)
+        return services
 
     def _worker_pool(self, transaction_ids: TransactionIds, view: StorageView) -> WorkerPool:
         """Create the pool of forked workers that run long and expensive statements."""
@@ -258,7 +258,7 @@ class SqlPart(ABC):
         config = self.config
         await self._join_region()
         self.listener = Listener(
-            partial(open_session, self.gateway),
+            partial(open_session, self.services),
             admission=admission,
             awaits_roles=self._awaits_roles,
             tls=tls,
@@ -284,7 +284,7 @@ class SqlPart(ABC):
 
     async def _join_region(self) -> None:
         """Find the region's lock manager, which must be known before the first client writes."""
-        await self.gateway.region.join()
+        await self.services.region.join()
 
     async def _listen_locally(self, listener: Listener) -> str:
         """Listen on the Unix socket and return its directory, or "" if there is no socket."""
@@ -302,7 +302,7 @@ class SqlPart(ABC):
         which roles and databases exist. If the node cannot confirm that its catalog is current, the login uses the
         local catalog, because AS OF reads also need a login.
         """
-        catalog, reads = self.gateway.view.catalogs.first, self.gateway.backend.reads
+        catalog, reads = self.services.view.catalogs.first, self.services.backend.reads
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
         if not reads.waits or (startup.authentication == "trust" and is_known):
             return False
@@ -311,75 +311,77 @@ class SqlPart(ABC):
 
     def logged_in(self) -> list[LoggedIn]:
         """Return the authenticated clients of all SQL sessions."""
-        return [client.login for client in clients_of(self.gateway)]
+        return [client.login for client in clients_of(self.services)]
 
     # ── background work ────────────────────────────────────────────────────────────────────────────────────────────
 
     def run(self) -> None:
         """Start the background work."""
-        gateway, spawn = self.gateway, self.context.spawn
-        if gateway.backend.stream is not None:
-            spawn(self._send_webhooks(gateway, gateway.backend.stream))
-        spawn(self._periodic_cleanup(gateway))
-        spawn(keep_running(lambda: self._analyze(gateway)))
+        services, spawn = self.services, self.context.spawn
+        if services.backend.stream is not None:
+            spawn(self._send_webhooks(services, services.backend.stream))
+        spawn(self._periodic_cleanup(services))
+        spawn(keep_running(lambda: self._analyze(services)))
         spawn(keep_running(self._usage_saver.run))
         if self._job_lease is not None:
             spawn(self._job_lease.run())
 
-    async def _send_webhooks(self, gateway: Gateway, tail: JournalTailer) -> None:
+    async def _send_webhooks(self, services: Services, tail: JournalTailer) -> None:
         """Wait until a webhook exists, then load and run webhook delivery."""
-        while not any(slot.is_active_webhook for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
+        while not any(slot.is_active_webhook for slot in services.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(PROGRESS_SECONDS)
         await load_module("frontend.http.webhook_delivery")
         from frontend.http.webhook_delivery import WebhookSenders
 
-        self._webhooks = WebhookSenders(gateway, tail, VERSION, self.is_in_charge)
+        self._webhooks = WebhookSenders(services, tail, VERSION, self.is_in_charge)
         await self._webhooks.run()
 
-    async def _analyze(self, gateway: Gateway) -> None:
+    async def _analyze(self, services: Services) -> None:
         """Keep the planner's table statistics up to date, and delete obsolete files of saved columns."""
         cluster = (
-            Cluster(gateway.backend.journal, gateway.backend.next_transaction_id, self.leads)
+            Cluster(services.backend.journal, services.backend.next_transaction_id, self.leads)
             if self.config.members
             else None
         )
-        analyst = AutoAnalyze(gateway.view, gateway.statistics, self._journal.lifetime.in_background, cluster)
+        analyst = AutoAnalyze(services.view, services.statistics, self._journal.lifetime.in_background, cluster)
         while True:
             await asyncio.sleep(ANALYZE_SECONDS)
             analyst.poll()
-            gateway.columns.sweep()
+            services.columns.sweep()
 
-    async def _periodic_cleanup(self, gateway: Gateway) -> None:
+    async def _periodic_cleanup(self, services: Services) -> None:
         """Run periodic cleanup.
 
         Release replication slots and advisory locks left behind by sessions, break deadlocks, and terminate sessions
         whose database was dropped. Also give the adjudicator the oldest snapshot for which it must keep conflict
         history.
         """
-        expiry = LeaseExpiry(gateway.view, gateway.backend.journal, gateway.backend.next_transaction_id, time.monotonic)
+        expiry = LeaseExpiry(
+            services.view, services.backend.journal, services.backend.next_transaction_id, time.monotonic
+        )
         while True:
             self._keep_number()
             if self.config.members and self.is_in_charge():
                 expiry.poll()
-                gateway.slots.disown_all(partial(has_left, gateway.view))
-            self._keep_conflicts_since(gateway.oldest_changing_snapshot())
-            gateway.slots.clean_up()
-            gateway.region.maintain(has_quorum=self._journal.has_joined, is_ready=not self.waiting_for)
-            gateway.region_locks.frontier.check()
-            gateway.locks.maintain()
-            gateway.index_builds.poll()
-            gateway.usage.poll()
-            gateway.presence.update({client.login.database for client in clients_of(gateway)})
-            end_deadlocks(gateway)
-            end_sessions_of_dropped_databases(gateway)
+                services.slots.disown_all(partial(has_left, services.view))
+            self._keep_conflicts_since(services.oldest_changing_snapshot())
+            services.slots.clean_up()
+            services.region.maintain(has_quorum=self._journal.has_joined, is_ready=not self.waiting_for)
+            services.region_locks.frontier.check()
+            services.locks.maintain()
+            services.index_builds.poll()
+            services.usage.poll()
+            services.presence.update({client.login.database for client in clients_of(services)})
+            end_deadlocks(services)
+            end_sessions_of_dropped_databases(services)
             await asyncio.sleep(PROGRESS_SECONDS)
 
     async def erase(self, before_us: int) -> None:
         """Discard the statistics, conflicts and columns that may have values from before a time. Raises OSError."""
-        self.gateway.statistics.erase(before_us)
-        self.gateway.committer.conflicts.erase(before_us)
-        await self.gateway.columns.forget()
-        self.gateway.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
+        self.services.statistics.erase(before_us)
+        self.services.committer.conflicts.erase(before_us)
+        await self.services.columns.forget()
+        self.services.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
 
     def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number
         """Renew the lease on this node's number. Raise LeaseLost if it has been revoked."""
@@ -391,43 +393,43 @@ class SqlPart(ABC):
             idle_since: When the last client left, on the monotonic clock. The work is left to another node only if that
                 has certainly been in charge since then, so that it knows of all commits that were made here.
         """
-        gateway, lease = self.gateway, self._job_lease
+        services, lease = self.services, self._job_lease
         if lease is not None and not self.is_in_charge():
             is_left_to_other = lease.refused_at - max(lease.refused_since, idle_since) > 2 * JOB_LEASE_SECONDS
             is_left_to_leader = self.config.is_member and self._granting_leader() is None
-            if gateway.region.coordinator is not None or is_left_to_other or is_left_to_leader:
+            if services.region.coordinator is not None or is_left_to_other or is_left_to_leader:
                 return math.inf
-        if any(not job.is_over for job, _ in gateway.index_builds.jobs()) or has_expired_leases(gateway.view):
+        if any(not job.is_over for job, _ in services.index_builds.jobs()) or has_expired_leases(services.view):
             return 0.0
         if self._webhooks is not None:
             return self._webhooks.due_seconds()
-        return 0.0 if any(slot.is_active_webhook for slot in gateway.slots.all()) else math.inf
+        return 0.0 if any(slot.is_active_webhook for slot in services.slots.all()) else math.inf
 
     # ── status and shutdown ────────────────────────────────────────────────────────────────────────────────────────
 
     def describe(self, status: NodeStatus) -> None:
         """Fill in the fields of the status that concern sessions."""
-        gateway = self.gateway
-        status.sessions = len(gateway.sessions.open)
-        status.transactions_open = sum(session.transaction_status != "I" for session in gateway.sessions.open)
-        relation, status.refused_per_minute = gateway.committer.conflicts.most_contended(postgres_now() - MINUTE_US)
+        services = self.services
+        status.sessions = len(services.sessions.open)
+        status.transactions_open = sum(session.transaction_status != "I" for session in services.sessions.open)
+        relation, status.refused_per_minute = services.committer.conflicts.most_contended(postgres_now() - MINUTE_US)
         if relation:
-            found = gateway.view.catalogs.find(relation)
+            found = services.view.catalogs.find(relation)
             status.refused_for = found.name if found is not None else "a dropped table"
         if status.cluster is not None:
-            status.cluster.read_path = gateway.backend.reads.path
+            status.cluster.read_path = services.backend.reads.path
 
     async def drain(self) -> None:
         """Give open transactions `drain_seconds` to finish, then save and return what the gateway holds."""
-        gateway = self.gateway
+        services = self.services
         if self.listener is not None:
             await self.listener.drain(self.config.drain_seconds)
         await self._usage_saver.save()
-        gateway.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
+        services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
         returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        gateway.usage.publish(published.set)
-        gateway.sequences.release_unused(returned.set)
-        gateway.presence.leave(usage_cleared.set)
+        services.usage.publish(published.set)
+        services.sequences.release_unused(returned.set)
+        services.presence.leave(usage_cleared.set)
         with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
             done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
             await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX if self.config.is_member else USAGE_SECONDS_MAX)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from storage import waiting
 
 if TYPE_CHECKING:
-    from frontend.gateway.usage import Usage
+    from frontend.services.usage import Usage
 
 SAVE_SECONDS = 10.0
 SAVES_PER_PUBLICATION = 6

@@ -158,8 +158,8 @@ class _ClusterProcess:
 
     def _memory_bytes(self) -> int:
         """Return the private memory of this process and its forked workers."""
-        assert self._node.gateway is not None
-        workers = self._node.gateway.workers.running
+        assert self._node.services is not None
+        workers = self._node.services.workers.running
         # Pages that are shared with a worker are private to neither process, so the earlier figure remains valid.
         self._own_bytes = max(private_bytes(os.getpid()), self._own_bytes if workers else 0)
         return self._own_bytes + sum(private_bytes(worker.pid) for worker in workers)

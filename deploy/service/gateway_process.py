@@ -108,8 +108,8 @@ class _GatewayProcess:
 
     def _load(self) -> Load:
         node, now = self._node, time.monotonic()
-        gateway, listener = node.gateway, node.listener
-        assert gateway is not None
+        services, listener = node.services, node.listener
+        assert services is not None
         assert listener is not None
         (then, before), self._measured = self._measured, (now, _runnable_seconds())
         if now > then:
@@ -118,12 +118,12 @@ class _GatewayProcess:
         clients = len(listener.connections) + len(listener.pending_connections)
         clients += node.http.connection_count if node.http is not None else 0
         # The lock manager is in use as long as any node of the region writes.
-        uses, self._uses = self._uses, (listener.admitted_count, gateway.region_locks.messages_count)
+        uses, self._uses = self._uses, (listener.admitted_count, services.region_locks.messages_count)
         if (
             listener.connections
-            or gateway.sessions.http_streams
+            or services.sessions.http_streams
             or uses != self._uses
-            or any(gateway.region_locks.owners())
+            or any(services.region_locks.owners())
         ):
             self._used_at = now
         return Load(
@@ -132,7 +132,7 @@ class _GatewayProcess:
             received_count=self._received_count,
             idle_seconds=now - self._used_at,
             due_seconds=0.0 if clients else node.work_due_seconds(self._used_at),
-            is_lock_manager=gateway.region.coordinator is None,
+            is_lock_manager=services.region.coordinator is None,
             is_ready=node.is_ready,
         )
 

@@ -39,7 +39,7 @@ MACROS = {
             CASE WHEN x[1] = '0' THEN 0
             ELSE ((length(x) - 1) // 4 - (scale + 3) // 4) * 10000 + left(x, (length(x) - 1) % 4 + 1)::INTEGER END
         )[1]""",
-    # As `frontend.sql.functions.numeric_division.quotient_scale`, without the display scales of the operands.
+    # As `frontend.sql.functions.numeric.numeric_division.quotient_scale`, without the display scales of the operands.
     "quotient_scale(dividend, dividend_scale, divisor, divisor_scale)": """
         16 - 4 * floor(
             (leading_digit(dividend, dividend_scale) - leading_digit(divisor, divisor_scale) - 1) / 10000

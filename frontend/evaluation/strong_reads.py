@@ -2,7 +2,7 @@
 
 A strong read sees every transaction that was acknowledged anywhere in the cluster before the read began. On a single
 node, and on a leader with a valid lease, the local storage view already contains all of them. On other nodes it may
-lag, so the gateway first requests a read barrier (`barrier`). The connection holds back a message that takes a
+lag, so the node first requests a read barrier (`barrier`). The connection holds back a message that takes a
 snapshot until the barrier completes. A statement that is not the first of its message, such as one in a routine, waits
 in its task (`frontend.session.state.context.SessionContext.catch_up`).
 

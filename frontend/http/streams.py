@@ -21,12 +21,12 @@ from frontend.access.audit import note
 from frontend.access.memberships import LoggedIn
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import SenderRow, SessionRow
-from frontend.gateway.node_state import Gateway
 from frontend.http.auth import Login
 from frontend.http.connections import CONNECTIONS
 from frontend.http.errors import HttpError
 from frontend.http.stream_request import StreamRequest, StreamStart, find_begin, not_retained, parse_request
 from frontend.http.stream_writers import StreamWriter, WebSocketWriter, writer_for
+from frontend.services.node_state import Services
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.identity import check_in_region, has_regional_limit
 from frontend.stream.changes import Part, TableName
@@ -64,10 +64,10 @@ class StreamEndpoint:
     """
 
     def __init__(
-        self, gateway: Gateway, tail: JournalTailer, login: Login, version: str, registry: CancelRegistry
+        self, services: Services, tail: JournalTailer, login: Login, version: str, registry: CancelRegistry
     ) -> None:
         self._registry = registry
-        self.gateway = gateway
+        self.services = services
         self.tail = tail
         self.version = version
         self._login = login
@@ -112,20 +112,20 @@ class StreamEndpoint:
             return _unavailable(error).response()
         self._streams.add(stream)
         self._registry.register(process_id, secret, stream)
-        self.gateway.sessions.http_streams[process_id] = stream
+        self.services.sessions.http_streams[process_id] = stream
         try:
             return await stream.run(request)
         finally:
             self._streams.discard(stream)
             self._registry.release(process_id)
-            del self.gateway.sessions.http_streams[process_id]
+            del self.services.sessions.http_streams[process_id]
 
     async def _catch_up(self) -> bool:
         """Wait until this node has applied all committed transactions. Return False if that fails.
 
         Otherwise the node might not recognize a role or a cursor that came from another node.
         """
-        reads = self.gateway.backend.reads
+        reads = self.services.backend.reads
         if not reads.waits:
             return True
         answered: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -165,8 +165,8 @@ class Stream:
         self._started_us = postgres_now()
         self._checked_catalogs: object = None
         self._error: SqlError | None = None  # set by `terminate`
-        self._gateway = endpoint.gateway
-        self._history = endpoint.gateway.backend.history
+        self._services = endpoint.services
+        self._history = endpoint.services.backend.history
         self._tail = tail = endpoint.tail
         self._writer: StreamWriter = writer_for(request)
         self._heartbeat_seconds = wanted.heartbeat_seconds
@@ -246,7 +246,7 @@ class Stream:
         writer = self._writer
         work = receiving = None
         try:
-            if has_regional_limit(self._gateway, self.reader) and (refusal := await self._refusal_in_region()):
+            if has_regional_limit(self._services, self.reader) and (refusal := await self._refusal_in_region()):
                 self._note("refused", refusal.message)
                 return HttpError.of(refusal).response()
             self._note("stream")
@@ -274,7 +274,7 @@ class Stream:
 
     def _refusal_in_region(self) -> Awaitable[SqlError | None]:
         checked: asyncio.Future[SqlError | None] = asyncio.get_running_loop().create_future()
-        check_in_region(self._gateway, self, self._startup, checked.set_result, is_stream=True)
+        check_in_region(self._services, self, self._startup, checked.set_result, is_stream=True)
         return asyncio.shield(checked)
 
     async def _close_response(self, request: web.Request, work: asyncio.Task[None]) -> None:

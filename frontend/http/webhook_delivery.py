@@ -25,7 +25,7 @@ import msgspec
 
 from frontend.access.memberships import LoggedIn
 from frontend.errors import SqlError, truncated
-from frontend.gateway.node_state import Gateway
+from frontend.services.node_state import Services
 from frontend.stream.changes import Part
 from frontend.stream.cursors import Cursor
 from frontend.stream.jsonlines import Format, Line, LineEncoder
@@ -77,12 +77,12 @@ class WebhookSenders:
         is_in_charge: Returns True if this node runs the cluster's jobs and no other node can.
     """
 
-    def __init__(self, gateway: Gateway, tail: JournalTailer, version: str, is_in_charge: Callable[[], bool]) -> None:
-        self._gateway = gateway
+    def __init__(self, services: Services, tail: JournalTailer, version: str, is_in_charge: Callable[[], bool]) -> None:
+        self._services = services
         self._tail = tail
         self._version = version
         self._is_in_charge = is_in_charge
-        self._slots = gateway.slots
+        self._slots = services.slots
         self._working: dict[tuple[str, int], tuple[WebhookSender, asyncio.Task[None]]] = {}
 
     def due_seconds(self) -> float:
@@ -110,12 +110,12 @@ class WebhookSenders:
 
     def _reconcile(self, session: aiohttp.ClientSession) -> None:
         """Start a sender for each active webhook that lacks one, and cancel all other senders."""
-        wanted = self._active() if self._is_in_charge() and not self._gateway.sessions.draining else {}
+        wanted = self._active() if self._is_in_charge() and not self._services.sessions.draining else {}
         for key in self._working.keys() - wanted.keys():
             self._working.pop(key)[1].cancel()
         for key, slot in wanted.items():
             if key not in self._working or self._working[key][1].done():
-                sender = WebhookSender(self._gateway, self._tail, slot, session, self._version, self._is_in_charge)
+                sender = WebhookSender(self._services, self._tail, slot, session, self._version, self._is_in_charge)
                 self._working[key] = sender, asyncio.create_task(sender.run())
 
 
@@ -124,16 +124,16 @@ class WebhookSender:
 
     def __init__(
         self,
-        gateway: Gateway,
+        services: Services,
         tail: JournalTailer,
         slot: Slot,
         session: aiohttp.ClientSession,
         version: str,
         is_in_charge: Callable[[], bool],
     ) -> None:
-        self._gateway = gateway
+        self._services = services
         self._tail = tail
-        self._slots = gateway.slots
+        self._slots = services.slots
         self._slot = slot
         self._webhook: Webhook = decode_webhook(slot.definition)
         self._session = session
@@ -318,10 +318,10 @@ class WebhookSender:
         The verdict is ignored: if the row was dropped concurrently or the write failed, the next `_resend` reads its
         state again.
         """
-        gateway = self._gateway
+        services = self._services
         decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
-        proposal = Proposal(gateway.backend.next_transaction_id(), gateway.view.snapshot, [(key, value, int(kind))])
-        gateway.backend.journal.propose(proposal, partial(resolve_future, decided))
+        proposal = Proposal(services.backend.next_transaction_id(), services.view.snapshot, [(key, value, int(kind))])
+        services.backend.journal.propose(proposal, partial(resolve_future, decided))
         await decided
 
 

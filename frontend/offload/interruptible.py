@@ -45,8 +45,9 @@ PREEMPTIBLE = frozenset(
         # Measuring sizes. The functions that write are called only by the storage view, which is not preemptible.
         "storage.encoding.versions", "storage.mvcc.logical_sizes",
         # The path from a message to a plan and from rows to a reply, which changes only one session's state.
-        "frontend.gateway.bulk_values", "frontend.gateway.plan_service", "frontend.gateway.plan_cache",
-        "frontend.gateway.plan_variants", "frontend.session.commands.bulk_values",
+        "frontend.services.plans.bulk_values", "frontend.services.plans.plan_service",
+        "frontend.services.plans.plan_cache",
+        "frontend.services.plans.plan_variants", "frontend.session.commands.bulk_values",
         "frontend.session.commands.concurrent_index", "frontend.session.commands.copy",
         "frontend.session.commands.cursors", "frontend.session.commands.ddl", "frontend.session.commands.dispatch",
         "frontend.session.commands.explain",

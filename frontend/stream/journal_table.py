@@ -22,7 +22,7 @@ from frontend.access.privileges import readable_columns
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
-from frontend.sql.functions.json_construction import json_string, to_json_text
+from frontend.sql.functions.json.json_construction import json_string, to_json_text
 from frontend.stream.changes import Change, Operation, Part, Row
 from frontend.stream.decoder import Decoder
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation

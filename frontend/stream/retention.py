@@ -8,7 +8,7 @@ is honored up to a limit in bytes, measured in LSNs, which are the same on every
 garbage collection invalidates the slot, which is then reported as *lost*. Any node may write the invalidation, because
 all nodes reach the same decision. A second node finds nothing left to write.
 
-The rule needs the slots' rows and the event log, but no gateway (`member_slots`). Storage nodes and stateless gateways
+The rule needs the slots' rows and the event log, but no SQL (`member_slots`). Storage nodes and stateless gateways
 have no event log, and ask their journal member what the slots need (`ask_needed_us`).
 """
 
@@ -171,7 +171,7 @@ async def ask_needed_us(call: Callable[[Kind[bool, int], bool], Awaitable[int]])
 
 
 def member_slots(view: StorageView, replica: Replica, node_id: int) -> Slots:
-    """Return the slots of a journal member that has no gateway. `view` needs only the system keys."""
+    """Return the slots of a journal member that serves no SQL. `view` needs only the system keys."""
     return Slots(_Member(view, replica, replica.transaction_ids.next, node_id))
 
 

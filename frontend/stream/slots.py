@@ -125,7 +125,7 @@ def guard_key(name: str) -> bytes:
 
 
 class Node(Protocol):
-    """The parts of the gateway that slots use."""
+    """The parts of the backend that slots use."""
 
     @property
     def view(self) -> StorageView: ...

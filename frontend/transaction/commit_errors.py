@@ -25,7 +25,7 @@ OC000 = "change conflicts with another transaction, please retry: (OC000)"
 OC001 = "schema has been updated by another transaction, please retry: (OC001)"
 
 OID_MAX = 0xFFFFFFFF
-"""The largest OID. A dependency with a larger ID is an advisory lock ticket (`frontend.gateway.cluster_locks`)."""
+"""The largest OID. A larger dependency is an advisory lock ticket (`frontend.services.locks.cluster_locks`)."""
 
 _NOT_WRITTEN = (b"", 0)
 

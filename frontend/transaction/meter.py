@@ -1,7 +1,7 @@
 """The counters of one session's CPU time, bytes read and bytes written, from which its DPUs are computed.
 
     Reader.get, MeteredScan ──▶ read     ─┐
-    Transaction.put ──────────▶ written  ─┼─▶ Meter ──once a second──▶ `frontend.gateway.usage`
+    Transaction.put ──────────▶ written  ─┼─▶ Meter ──once a second──▶ `frontend.services.usage`
     handlers, task slices ────▶ seconds  ─┘
 
 Bytes are counted above all caches, as `frontend.transaction.dpu` defines them. A scan that may stop early counts

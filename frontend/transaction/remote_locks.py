@@ -14,7 +14,8 @@ only when its own node has applied that snapshot, so that it detects a row that 
 
 `held`, `shares` and the transaction's `locked_keys` list only confirmed locks, in the manager's order, so a savepoint's
 lock count is valid on both nodes. If the link to the manager is lost, every request counts as granted: the transaction
-continues optimistically, and the journal decides at COMMIT as always. `frontend.gateway.region_locks` is the other end.
+continues optimistically, and the journal decides at COMMIT as always. `frontend.services.locks.region_locks` is the
+other end.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The jsonpath type: the SQL/JSON path language of PostgreSQL 16 (manual, 9.16.2).
 
 A value is the text that PostgreSQL would print. `parse_path` converts it to a tree, which
-`frontend/sql/functions/json_paths.py` evaluates.
+`frontend/sql/functions/json/json_paths.py` evaluates.
 
     strict $.a[*] ? (@ > 1)      Node("chain", ($, .a, [*], ? (…)))
 """

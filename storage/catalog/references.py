@@ -8,7 +8,7 @@ never edited. `frontend.sql.binder.definitions` puts the current names in when a
 rename changes only the renamed object's record.
 
 A text without references names only built-in objects, or was stored by an earlier release. Its names are looked up, and
-DDL adds the references before it changes what any of them means (`frontend.sql.ddl.definitions`).
+DDL adds the references before it changes what any of them means (`frontend.sql.ddl.stored.definitions`).
 """
 
 from __future__ import annotations

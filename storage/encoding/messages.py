@@ -18,9 +18,9 @@ SLOTS_STORAGE_ID = 5
 """Positions of CDC consumers (`frontend.stream.slots`)."""
 NOTIFICATIONS_STORAGE_ID = 6
 LOCKS_STORAGE_ID = 7
-"""Advisory locks (`frontend.gateway.cluster_locks`)."""
+"""Advisory locks (`frontend.services.locks.cluster_locks`)."""
 PRESENCE_STORAGE_ID = 8
-"""Which nodes have sessions in which databases (`frontend.gateway.database_usage`)."""
+"""Which nodes have sessions in which databases (`frontend.services.database_usage`)."""
 JOBS_STORAGE_ID = 9
 """Concurrent index builds and constraint validations (`storage.mvcc.index_jobs`)."""
 RANGES_STORAGE_ID = 10

@@ -2,7 +2,7 @@
 
 A job is a row under a reserved storage id. Each batch of index entries rewrites that row in the same transaction. A
 build that resumes after a crash or on another node therefore starts where the last batch ended, and if two nodes write
-the same batch, one gets a conflict and has no effect (`frontend.gateway.index_builds`).
+the same batch, one gets a conflict and has no effect (`frontend.services.jobs.index_builds`).
 """
 
 from __future__ import annotations

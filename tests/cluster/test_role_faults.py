@@ -399,7 +399,7 @@ def lock_manager(cluster: ScaleOut) -> tuple[Server, Server]:
 
 
 def test_a_stopped_lock_manager_is_replaced(tmp_path: Path) -> None:
-    """Print the delays. `tests/frontend/gateway/test_region.py` bounds them in virtual time."""
+    """Print the delays. `tests/frontend/services/test_region.py` bounds them in virtual time."""
     cluster = ScaleOut(tmp_path, storage_nodes=1, gateways=2)
     with under_load(cluster) as ledger:
         for _ in range(5):

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import psycopg
 import pytest
 
-from frontend.gateway.plan_cache import PLANNABLE
+from frontend.services.plans.plan_cache import PLANNABLE
 from frontend.session.commands import dispatch
 from frontend.session.commands.ddl import DDL_STATEMENTS
 from frontend.sql.parser import ast

@@ -141,7 +141,7 @@ class Bench:
                 lambda connection: None,
                 WriteBatcher(self.loop),
             )
-            client.connection.start(partial(open_session, node.gateway), b"")
+            client.connection.start(partial(open_session, node.services), b"")
 
     async def call(self, client: Client, data: bytes) -> bytes:
         """Send messages and return the reply."""

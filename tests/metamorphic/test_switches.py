@@ -224,9 +224,9 @@ class TracedNode:
     def turn_off(self, names: list[str]) -> None:
         """Set the switches, and discard the plans that were made with others."""
         optimizations.turn_off(names)
-        assert self.node.gateway is not None
-        self.node.gateway.planner.plans.clear()
-        self.node.gateway.planner.prepared_plans.clear()
+        assert self.node.services is not None
+        self.node.services.planner.plans.clear()
+        self.node.services.planner.prepared_plans.clear()
 
     def run(self, *statements: str, prepare: bool = False) -> tuple[list[str], set[str], str]:
         """Return the last statement's rows, the functions that were called, and the code that was generated."""

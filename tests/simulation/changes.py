@@ -72,7 +72,7 @@ class ChangeConsumer:
         while True:
             await asyncio.sleep(self._chance.choice((0.02, 0.02, 0.3, 1.0)))
             node = self._chance.choice(self._scale_out.gateways)
-            if node.sql is not None and (tail := node.sql.gateway.backend.stream) is not None:
+            if node.sql is not None and (tail := node.sql.services.backend.stream) is not None:
                 self._cluster.trace("cdc", f"continues after position {self._position} at {node.name}")
                 reading = node.call(asyncio.ensure_future, self._read(tail, node.name))
                 await asyncio.wait([reading], timeout=self._chance.random() * VISIT_SECONDS_MAX + 0.3)

@@ -1,6 +1,6 @@
 """A node's gateway in the simulation, with a real storage view, sessions and connection class on a simulated stream.
 
-    client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Gateway ─▶ StorageView (RocksDB), Replica
+    client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Services ─▶ StorageView (RocksDB), Replica
 
 The components are wired as in `deploy.node.server`, without TLS, authentication and HTTP. RocksDB is the only lower
 layer that is not simulated; its files are in a temporary directory. It is deterministic in this use, because a storage
@@ -23,10 +23,10 @@ from rocksdict import Checkpoint
 
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from frontend.evaluation.strong_reads import LocalReads
-from frontend.gateway.backend import Backend
-from frontend.gateway.node_state import Gateway, GatewayOptions
-from frontend.gateway.region import Region
 from frontend.offload.worker_pool import WorkerPool
+from frontend.services.backend import Backend
+from frontend.services.node_state import NodeOptions, Services
+from frontend.services.region import Region
 from frontend.session.protocol.startup import open_session
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
@@ -55,16 +55,16 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
     """
     with (
         patch("frontend.offload.tasks.perf_counter", loop.time),
-        patch("frontend.gateway.committer.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
-        patch("frontend.gateway.committer.FRAGMENT_BYTES", FRAGMENT_BYTES),
-        patch("frontend.gateway.index_builds.ROWS_MAX", 6),
-        patch("frontend.gateway.index_builds.CHUNK_ROWS", 2),
-        patch("frontend.gateway.index_builds.GONE_SECONDS", 1.0),
+        patch("frontend.services.committer.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
+        patch("frontend.services.committer.FRAGMENT_BYTES", FRAGMENT_BYTES),
+        patch("frontend.services.jobs.index_builds.ROWS_MAX", 6),
+        patch("frontend.services.jobs.index_builds.CHUNK_ROWS", 2),
+        patch("frontend.services.jobs.index_builds.GONE_SECONDS", 1.0),
     ):
         yield
 
 
-async def serve_sql(node: SimulatedNode, gateway: Gateway, registry: CancelRegistry) -> None:
+async def serve_sql(node: SimulatedNode, services: Services, registry: CancelRegistry) -> None:
     """Accept SQL clients at a node. Call this in its process."""
     turn = WriteBatcher(node.cluster.loop)
     # An unreferenced StreamWriter closes its transport.
@@ -78,7 +78,7 @@ async def serve_sql(node: SimulatedNode, gateway: Gateway, registry: CancelRegis
         connection = PostgresConnection(
             transport, startup, 0, registry, WireLimits(), None, lambda connection: None, turn
         )
-        connection.start(partial(open_session, gateway), b"")
+        connection.start(partial(open_session, services), b"")
 
     await node.cluster.network.of(node.name).listen(accept, node.name, SQL_PORT, None)
 
@@ -96,7 +96,7 @@ class Gateways:
         self._directory = directory
         self._chance = Random(f"{cluster.seed}/views")
         self.views: dict[str, StorageView] = {}
-        self._gateways: dict[str, Gateway] = {}
+        self._gateways: dict[str, Services] = {}
 
     def start(self, node: SimulatedNode) -> None:
         """Start the storage view and gateway. Call this in the node's process once its replica is serving."""
@@ -137,17 +137,17 @@ class Gateways:
             later=loop.call_later,
             monotonic=loop.time,
         )
-        gateway = self._gateways[node.name] = Gateway(backend, GatewayOptions(), WorkerPool(), None)
+        services = self._gateways[node.name] = Services(backend, NodeOptions(), WorkerPool(), None)
 
         async def listen() -> None:
-            await serve_sql(node, gateway, CancelRegistry(node.number))
+            await serve_sql(node, services, CancelRegistry(node.number))
             while True:
                 await asyncio.sleep(0.3 + self._chance.random())
                 _flush(view)
-                gateway.index_builds.poll()
+                services.index_builds.poll()
                 region.maintain(has_quorum=replica.leader_name is not None)
-                gateway.region_locks.frontier.check()
-                if any(gateway.region_locks.owners()):
+                services.region_locks.frontier.check()
+                if any(services.region_locks.owners()):
                     self._cluster.count("locks held for another node")
 
         self._cluster.loop.create_task(listen())

@@ -30,9 +30,9 @@ from deploy.node.context import NodeContext
 from deploy.node.gateway_sql import GatewayClient, GatewaySql
 from deploy.node.member import Member
 from deploy.node.storage_part import StoragePart
-from frontend.gateway.node_leases import LeaseLost
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
+from frontend.services.node_leases import LeaseLost
 from frontend.wire.codec.limits import WireLimits
 from journal.environment import Environment
 from journal.event import Event, Proposal, Verdict
@@ -133,10 +133,10 @@ class JournalClientNode(SimulatedNode):
         await part.start()
         if isinstance(part, GatewayClient):
             sql = _Sql(part, WireLimits(), has_tls=False)
-            journal: Any = sql.gateway.backend.journal
+            journal: Any = sql.services.backend.journal
             journal.propose = partial(self._propose, journal.propose, part.view)
             await sql._join_region()
-            await serve_sql(self, sql.gateway, sql.registry)
+            await serve_sql(self, sql.services, sql.registry)
             sql.run()
             self.sql = sql
         part.run()
@@ -388,7 +388,7 @@ class ScaleOut:
             if view.frontier.position != self._map_position or view.store.layers:
                 return f"{name} is at {view.frontier.position} in {view.bounds}, not at {self._map_position}"
         for node in self.gateways:
-            if node.sql is not None and any(not job.is_over for job, _ in node.sql.gateway.index_builds.jobs()):
+            if node.sql is not None and any(not job.is_over for job, _ in node.sql.services.index_builds.jobs()):
                 return "an index is being built"
         return ""
 

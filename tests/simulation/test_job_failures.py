@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontend.gateway import index_builds
+from frontend.services.jobs import index_builds
 from frontend.transaction.transaction import Transaction
 from storage.mvcc.index_jobs import Job, encode_job
 from tests.simulation import sql

@@ -42,9 +42,9 @@ def test_validations_survive_faults(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(sql, "SCHEMA", (*sql.SCHEMA, *SCHEMA))
     monkeypatch.setattr(sql.SqlClient, "_define", validate)
-    monkeypatch.setattr("frontend.gateway.index_builds.encode_job", record)
-    monkeypatch.setattr("frontend.gateway.index_builds.PROGRESS_SECONDS", -1.0)  # a batch for each chunk
-    monkeypatch.setattr("frontend.sql.ddl.table_rewrite.CHUNK_ROWS", 8)
+    monkeypatch.setattr("frontend.services.jobs.index_builds.encode_job", record)
+    monkeypatch.setattr("frontend.services.jobs.index_builds.PROGRESS_SECONDS", -1.0)  # a batch for each chunk
+    monkeypatch.setattr("frontend.sql.ddl.table_parts.table_rewrite.CHUNK_ROWS", 8)
     for seed in range(1, SEEDS + 1):
         assert run_seed(seed, SQL).problems == [], seed
     del outcomes["public.ledger", "failed", "42704"]  # the next client replaced the constraint

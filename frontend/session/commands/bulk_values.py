@@ -9,9 +9,9 @@ from collections.abc import Generator
 from functools import partial
 from typing import TYPE_CHECKING
 
-from frontend.gateway.bulk_values import find_values, literal_rows
-from frontend.gateway.plan_service import PARSED_TEXT_MAX
 from frontend.offload.tasks import Signal
+from frontend.services.plans.bulk_values import find_values, literal_rows
+from frontend.services.plans.plan_service import PARSED_TEXT_MAX
 from frontend.session.commands.results import stream
 from frontend.session.state.block_state import FAILED
 
@@ -47,7 +47,7 @@ def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
 
 def _stream_rows(client: Client, values: LongValues) -> Generator[Signal, None, bytes | None]:
     """Plan and run the statement like `stream`. Return None, with nothing done, if it needs a full parse."""
-    planned = client.gateway.planner.plan_long_values(
+    planned = client.services.planner.plan_long_values(
         client.context, values, [column.type_oid for column in values.columns]
     )
     rows = None if planned is None else literal_rows(client.context, values, planned)

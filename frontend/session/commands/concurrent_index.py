@@ -3,7 +3,7 @@
     DDL ──COMMIT──▶ job ──▶ wait until it ends ──▶ CommandComplete, or the job's error
                      └ cancel, statement_timeout ──▶ the job is canceled too; the index remains, marked invalid
 
-The node runs the build (`frontend.gateway.index_builds`), so it continues after a disconnect or a crash.
+The node runs the build (`frontend.services.jobs.index_builds`), so it continues after a disconnect or a crash.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from frontend.offload.tasks import Signal
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
 from frontend.session.commands.lock_table import has_writers
 from frontend.session.commands.transactions import require_outside_block
-from frontend.sql.ddl.index_jobs import defer
+from frontend.sql.ddl.table_parts.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
@@ -24,7 +24,7 @@ from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import Arguments
+    from frontend.services.plans.plan_cache import Arguments
     from frontend.session.state.client import Client
     from storage.mvcc.index_jobs import Job
 
@@ -70,7 +70,7 @@ def must_defer(client: Client, node: ast.CreateIndex) -> bool:
     block = client.block
     if block.has_several or block.modes.read_only or (block.transaction is not None and block.transaction.must_propose):
         return False
-    table = client.gateway.planner.resolve_relation(client.context, node.relation)
+    table = client.services.planner.resolve_relation(client.context, node.relation)
     return has_writers(block.current(), table.oid)
 
 
@@ -85,7 +85,7 @@ def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) ->
         environment.submitted.clear()
         yield from execute_ddl(client, node, environment)
         for job in environment.submitted:
-            defer(environment, job, client.gateway.backend.node_id)
+            defer(environment, job, client.services.backend.node_id)
 
     yield from client.runner.until_committed(lambda: client.runner.execute(define))
     return environment.submitted
@@ -113,7 +113,7 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     """
     if node.relation is None:
         return
-    relation = client.gateway.planner.resolve_relation(client.context, node.relation)
+    relation = client.services.planner.resolve_relation(client.context, node.relation)
     if isinstance(node, ast.Reindex) and (not isinstance(relation, Index) or relation.valid):
         return  # no index has to be built
     oid = relation.table if isinstance(relation, Index) else relation.oid
@@ -151,7 +151,7 @@ def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
         yield from run_blocking(wait_for(client, lambda: job))
     except SqlError as error:
         if error.sqlstate == "57014":
-            client.gateway.index_builds.cancel(job.index)
+            client.services.index_builds.cancel(job.index)
         raise
 
 
@@ -162,7 +162,7 @@ def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float,
         JobFailed: The job's error if it failed; 57014 if it was canceled.
         SqlError: 42704 if the job does not exist.
     """
-    builds, pause = client.gateway.index_builds, POLL_SECONDS_MIN
+    builds, pause = client.services.index_builds, POLL_SECONDS_MIN
     job = find()
     while job is not None:
         found = builds.find(job.index)

@@ -24,9 +24,9 @@ from frontend.access.privileges import object_kind
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import SMALL_BYTES_MAX, UNISOLATED_BYTES_MAX, VALUE_BYTES_MAX, value_bytes
 from frontend.evaluation.safepoints import STATEMENT_METHODS, SUSPENDABLE
-from frontend.gateway.plan_cache import NO_ARGUMENTS
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
+from frontend.services.plans.plan_cache import NO_ARGUMENTS
 from frontend.session.commands.results import end_retries
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
@@ -39,7 +39,7 @@ from frontend.sql.compiler.foreign_keys import AffectedConstraints
 from frontend.sql.compiler.plan import compile_new_row
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.compiler.triggers import EventQueue, Triggers
-from frontend.sql.ddl.utility_options import boolean_option
+from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.operators import run_to_end
 from frontend.sql.parser import ast
@@ -88,7 +88,7 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from frontend.gateway.plan_cache import PlannedStatement
+    from frontend.services.plans.plan_cache import PlannedStatement
     from frontend.session.state.client import Client
     from frontend.sql.executor.state import ExecutionState
 
@@ -100,7 +100,7 @@ def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
     """Run COPY and return the CommandComplete message. Raise 0A000 for a server-side file or program."""
     if client.context.is_read_only_session and (node.from_ or node.filename is not None):
         raise read_only.refused(f"execute COPY {'FROM' if node.from_ else 'TO a file or program'}")
-    if client.gateway.options.profile.is_strict:
+    if client.services.options.profile.is_strict:
         check_syntax(node)
     if node.filename is not None:
         what = "a program" if node.program else "a file"
@@ -189,7 +189,7 @@ def _column_places(value: object, columns: Sequence[str], option: str, target: T
 
 def _target(client: Client, node: ast.Copy) -> tuple[Table, list[TableColumn]]:
     assert node.relation is not None
-    relation = client.gateway.planner.resolve_relation(client.context, node.relation)
+    relation = client.services.planner.resolve_relation(client.context, node.relation)
     relation = as_written(relation, "INSERT")
     if isinstance(relation, MaterializedView):
         raise SqlError("42809", f'cannot copy to materialized view "{node.relation.name}"')
@@ -367,7 +367,7 @@ class _Inserter:
             query=ast.Select(values=[values]) if columns else None,
             overriding="system" if any(column.identity for column in columns) else None,
         )
-        planned = client.gateway.planner.plan_node(client.context, insert, [column.type for column in columns])
+        planned = client.services.planner.plan_node(client.context, insert, [column.type for column in columns])
         planned.check_privileges()
         if isinstance(planned.bound.plan, Insert) and planned.bound.plan.target.policies:
             raise SqlError(
@@ -679,7 +679,7 @@ def _query(client: Client, node: ast.Copy) -> ast.Statement:
     if node.query is not None:
         return node.query
     assert node.relation is not None
-    relation = client.gateway.planner.resolve_relation(client.context, node.relation)
+    relation = client.services.planner.resolve_relation(client.context, node.relation)
     if isinstance(relation, AnyView):
         raise SqlError(
             "42809",
@@ -710,7 +710,7 @@ def _copy_out(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
 
 def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generator[Signal, None, int]:
     """Plan the query of COPY … TO, send its rows, and return the row count."""
-    planned = client.gateway.planner.plan_inner(client.context, query, NO_ARGUMENTS)
+    planned = client.services.planner.plan_inner(client.context, query, NO_ARGUMENTS)
     if isinstance(planned.bound.plan, Merge):
         raise SqlError("0A000", "MERGE not supported in COPY")
     columns = planned.columns
@@ -718,7 +718,7 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
         raise SqlError("0A000", "COPY query must have a RETURNING clause")
     names = [column.name for column in columns]
     target = (
-        client.gateway.planner.resolve_relation(client.context, node.relation) if node.relation is not None else None
+        client.services.planner.resolve_relation(client.context, node.relation) if node.relation is not None else None
     )
     options, recoder = _options(
         node,

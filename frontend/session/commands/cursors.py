@@ -22,8 +22,8 @@ from frontend.sql.executor.spilling import SpilledRows, count_of
 from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import Arguments
     from frontend.offload.tasks import Signal
+    from frontend.services.plans.plan_cache import Arguments
     from frontend.session.state.client import Client
 
 
@@ -58,7 +58,7 @@ def _opened(
     client: Client, node: ast.DeclareCursor, query: ast.Statement, arguments: Arguments
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
-    planned = client.gateway.planner.plan_inner(client.context, query, arguments)
+    planned = client.services.planner.plan_inner(client.context, query, arguments)
     if planned.bound.writes:
         _check_locking(node, query)
     code = 1 if node.binary else 0

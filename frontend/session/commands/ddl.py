@@ -14,16 +14,18 @@ from typing import TYPE_CHECKING
 from frontend.access.privileges import has_lost_privileges
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
-from frontend.gateway.index_derivation import derive_index
 from frontend.modules import import_all
 from frontend.offload.tasks import TICK, Signal
+from frontend.services.index_derivation import derive_index
 from frontend.session.commands.transactions import require_outside_block
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
-from frontend.sql.ddl import definitions, schemas, table_rewrite
+from frontend.sql.ddl.administration import schemas
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import EXECUTORS, Batch, DdlEnvironment, QueryRun, Steps, executes
+from frontend.sql.ddl.stored import definitions
+from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import ExecutionState, Sleep
@@ -34,7 +36,7 @@ from storage.catalog.partitions import ancestors, partitions_of
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from frontend.gateway.plan_cache import Arguments
+    from frontend.services.plans.plan_cache import Arguments
     from frontend.session.state.client import Client
     from frontend.transaction.transaction import Transaction
     from journal.event import Write
@@ -84,9 +86,13 @@ class SessionEnvironment:
 
     def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
         """Try to have the storage views compute a new index's entries, and return whether they have."""
-        gateway = self._client.gateway
+        services = self._client.services
         return derive_index(
-            gateway.view, gateway.backend.begin_derivation, gateway.backend.member_room_bytes, self.transaction, first
+            services.view,
+            services.backend.begin_derivation,
+            services.backend.member_room_bytes,
+            self.transaction,
+            first,
         )
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
@@ -96,9 +102,9 @@ class SessionEnvironment:
             raise unsupported("CREATE TABLE AS EXECUTE")
         client.block.current()
         if stored:
-            planned = client.gateway.planner.plan_stored(client.context, query)
+            planned = client.services.planner.plan_stored(client.context, query)
         else:
-            planned = client.gateway.planner.plan_inner(client.context, query, self._arguments)
+            planned = client.services.planner.plan_inner(client.context, query, self._arguments)
         planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
         batches: Iterator[Batch | Sleep] = iter(planned.compiled.run(state))
@@ -259,7 +265,7 @@ def execute_ddl(
         raise unsupported("DDL in a function that a domain or another DDL statement calls")
     has_query = isinstance(statement, ast.CreateTable) and statement.query is not None
     block.statement.refuses_ddl = not (has_query or isinstance(statement, _RUN_QUERIES))
-    steps = (_run_strictly if client.gateway.options.profile.is_strict else run_statement)(environment, statement)
+    steps = (_run_strictly if client.services.options.profile.is_strict else run_statement)(environment, statement)
     try:
         while True:
             pause = next(steps)

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 from frontend.access.privileges import Principal, denied, object_kind, restricted
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
-from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
+from frontend.services.plans.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
 from frontend.session.commands import concurrent_index, cursors, lock_table, routines, transactions
 from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
@@ -27,7 +27,7 @@ from frontend.session.state.prepared import PreparedStatement
 from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.binder.procedures import procedure_columns
-from frontend.sql.ddl.setting_values import written_value
+from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.values import run_blocking
@@ -99,7 +99,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
             raise restricted(f"execute {command_name(node)}")
         if isinstance(node, ast.DeclareCursor) and node.hold:
             raise restricted("create a cursor WITH HOLD")
-    if client.gateway.options.profile.is_strict:
+    if client.services.options.profile.is_strict:
         check_syntax(node)
     if isinstance(node, ast.Fetch | ast.Notify | ast.Prepare):  # other statements that do work wait in `Runner.execute`
         yield from client.throttle.wait()
@@ -177,7 +177,7 @@ def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int])
             return _CALL_COLUMNS
         query = ast.query_of_call(node)
         return procedure_columns(
-            client.context.definitions, client.gateway.planner.plan(client.context, query, repr(node), types).bound
+            client.context.definitions, client.services.planner.plan(client.context, query, repr(node), types).bound
         )
     if isinstance(node, ast.Fetch) and not node.move:
         portal = client.portals.by_name.get(node.cursor)
@@ -298,7 +298,7 @@ def _prepare(client: Client, node: ast.Prepare, arguments: Arguments) -> Command
         raise SqlError("42P05", f'prepared statement "{node.name}" already exists')
     if client.block.must_plan_again:
         client.block.advance_snapshot()
-    declared = [client.gateway.planner.resolve_type(client.context, type_name)[0] for type_name in node.types]
+    declared = [client.services.planner.resolve_type(client.context, type_name)[0] for type_name in node.types]
     prepared = PreparedStatement(node.name, client.current_sql, node.statement, declared, postgres_now(), True)
     client.statements.plan_first(prepared)
     client.statements.by_name[node.name] = prepared
@@ -351,7 +351,7 @@ def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> l
 
 def _value(client: Client, argument: ast.Expression, state: ExecutionState, type_oid: int) -> Any:
     """Evaluate an argument of EXECUTE, cast to the parameter's type."""
-    return client.gateway.planner.plan_cast(client.context, argument, type_oid).compiled.run_inline(state)[0][0]
+    return client.services.planner.plan_cast(client.context, argument, type_oid).compiled.run_inline(state)[0][0]
 
 
 def _check_arguments(node: ast.Execute, count: int) -> None:
@@ -470,7 +470,7 @@ def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
     for count, target in enumerate(node.targets):
         if count:
             yield TICK
-        relation = client.gateway.planner.resolve_relation(client.context, target.relation)
+        relation = client.services.planner.resolve_relation(client.context, target.relation)
         require = partial(_require_lock, client, node.mode)
         require(relation)
         tables.update((table.oid, table) for table in lock_table.tables_of(client.context, relation, require))
@@ -513,7 +513,7 @@ def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
     query = ast.query_of_call(node)
 
     def wait() -> Steps:
-        planned = client.gateway.planner.plan_inner(client.context, query, arguments)
+        planned = client.services.planner.plan_inner(client.context, query, arguments)
         try:
             rows = (yield from _run_prepared(client, planned, arguments.values)).rows
         except concurrent_index.JobFailed as error:
@@ -549,7 +549,7 @@ def _checkpoint(client: Client, node: ast.Checkpoint, arguments: Arguments) -> C
     if not client.context.principal.has_privileges_of(CHECKPOINT_ROLE_OID):
         detail = 'Only roles with privileges of the "pg_checkpoint" role may execute this command.'
         raise SqlError("42501", "permission denied to execute CHECKPOINT command", detail=detail)
-    client.gateway.view.flush()
+    client.services.view.flush()
     return CommandResult("CHECKPOINT")
 
 

@@ -16,9 +16,9 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import unsupported
-from frontend.gateway.plan_cache import PLANNABLE
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import Signal
+from frontend.services.plans.plan_cache import PLANNABLE
 from frontend.session.state import as_of
 from frontend.session.state.runner import drain
 from frontend.settings.settings import definitions
@@ -34,7 +34,7 @@ from frontend.types import oids
 from storage.mvcc.logical_sizes import finish
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import Arguments, PlannedStatement
+    from frontend.services.plans.plan_cache import Arguments, PlannedStatement
     from frontend.session.state.client import Client
     from frontend.sql.executor.state import ExecutionState
 
@@ -70,9 +70,9 @@ def _explain(
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
     started, reading = perf_counter(), client.meter.reading()
     if options.generic_plan:
-        planned = client.gateway.planner.plan_node(client.context, statement, arguments.types, runs=options.analyze)
+        planned = client.services.planner.plan_node(client.context, statement, arguments.types, runs=options.analyze)
     else:
-        planned = client.gateway.planner.plan_inner(client.context, statement, arguments, runs=options.analyze)
+        planned = client.services.planner.plan_inner(client.context, statement, arguments, runs=options.analyze)
     planning = perf_counter() - started
     planned.check_privileges()
     compiled = planned.compiled
@@ -98,7 +98,7 @@ def _explain(
     described = PlanDescriber(
         compiled,
         client.block.catalog,
-        client.gateway.statistics,
+        client.services.statistics,
         context=client.context,
         is_verbose=options.verbose,
         state=state,
@@ -117,7 +117,7 @@ def _explain(
             document["Execution Time"] = round(execution * 1000, 3)
     if options.verbose and (options.analyze or options.costs):
         work = used if options.analyze else _estimate_work(client, by_rows, used[0])
-        document[dpu.ESTIMATE_KEY] = dpu.estimate(*work, is_multi_region=client.gateway.usage.is_multi_region())
+        document[dpu.ESTIMATE_KEY] = dpu.estimate(*work, is_multi_region=client.services.usage.is_multi_region())
     write = FORMATS.get(options.format)
     if write is not None:
         return [(write({**document, "Plan": structured_node(described, options)}),)]
@@ -137,6 +137,6 @@ def _estimate_work(client: Client, plan: logical.Plan, planning_seconds: float) 
 
     The CPU time includes `planning_seconds`, as the measurement of ANALYZE does.
     """
-    estimates = Estimates(client.block.catalog, client.gateway.statistics)
+    estimates = Estimates(client.block.catalog, client.services.statistics)
     work = EstimatedWork(plan, estimates, lambda table: finish(client.context.system.measure_sizes(table)))
     return planning_seconds + work.cpu_seconds, work.bytes_read, work.bytes_written

@@ -11,9 +11,9 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from frontend.gateway.plan_cache import PLANNABLE, PlannedStatement
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import TICK, Signal
+from frontend.services.plans.plan_cache import PLANNABLE, PlannedStatement
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import LONG, PreparedStatement, require_same_columns
 from frontend.sql.compiler.plan import CompiledPlan
@@ -55,7 +55,7 @@ def plan(
 
     Each Execute plans the statement again. Return False if `make`, which builds the plan, returns None.
     """
-    block, context, gateway = client.block, client.context, client.gateway
+    block, context, services = client.block, client.context, client.services
     began = block.transaction is None
     block.current().stays_in_node = False
     validity = context.scope()
@@ -77,8 +77,8 @@ def plan(
     bound, refusal = found
 
     def run(state: ExecutionState) -> Iterator[Any]:
-        node = gateway.planner.parse(statement.sql)[0].statement
-        planned = gateway.planner.plan_node(context, node, bound.parameters)
+        node = services.planner.parse(statement.sql)[0].statement
+        planned = services.planner.plan_node(context, node, bound.parameters)
         require_same_columns(bound.columns, planned.columns)
         transaction = block.current()
         if planned.writes or not transaction.is_read_committed:  # as in `Runner.transaction_for`

@@ -11,7 +11,7 @@ from frontend.session.state.replies import CHUNK_BYTES, command_complete
 from frontend.transaction import lock_requests
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import PlannedStatement
+    from frontend.services.plans.plan_cache import PlannedStatement
     from frontend.session.state.client import Client
     from frontend.transaction.transaction import Transaction
     from frontend.wire.codec.row_encoder import RowEncoder

@@ -31,8 +31,8 @@ from frontend.builtin.lookup import is_redefined
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
-from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, text_bytes
 from frontend.offload.tasks import TICK, WRITABLE, Interrupted, Signal, read_error
+from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, text_bytes
 from frontend.session.commands.audit import note_error
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
@@ -40,7 +40,7 @@ from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
 from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.collations import field_collations
-from frontend.sql.ddl.routines import language_error
+from frontend.sql.ddl.routines.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
@@ -95,7 +95,10 @@ REFUSED = (ast.Transaction, ast.Copy, ast.Discard, ast.AsOfQuery)
 """Statements that a routine cannot run, whether directly or as a prepared statement."""
 
 _INSPECTING = tuple(
-    [f"frontend.sql.{name}" for name in ("binder", "deparse", "system_catalog", "ddl.dependencies", "ddl.definitions")]
+    [
+        f"frontend.sql.{name}"
+        for name in ("binder", "deparse", "system_catalog", "ddl.dependencies", "ddl.stored.definitions")
+    ]
 )
 _CURSOR_COMMANDS = (ast.DeclareCursor, ast.Fetch, ast.CloseCursor)
 _NOT_OTHERS = ("57014", "P0004")
@@ -115,7 +118,7 @@ class SessionRoutines:
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client, self._command = client, command
-        self._block, self._runner, self._bodies = client.block, client.runner, client.gateway.planner.bodies
+        self._block, self._runner, self._bodies = client.block, client.runner, client.services.planner.bodies
         self.context, self.tasks = client.context, client.tasks
         self.scope = client.context.scope
         self.depth = 0
@@ -341,10 +344,10 @@ class SessionRoutines:
         """Run CALL, and return the procedure's output parameters if it has any."""
 
         def evaluate() -> Record:
-            gateway, query = self._client.gateway, ast.query_of_call(node)
-            planned = gateway.planner.plan(self.context, query, repr(node), arguments.types)
+            services, query = self._client.services, ast.query_of_call(node)
+            planned = services.planner.plan(self.context, query, repr(node), arguments.types)
             if len(planned.parameters) > len(arguments.values):
-                gateway.planner.plan_inner(self.context, query, arguments)  # It raises the error.
+                services.planner.plan_inner(self.context, query, arguments)  # It raises the error.
             row: Record = self._rows_of(planned, self._runner.start(planned, arguments.values), 1)[0][0][0]
             return row
 
@@ -427,7 +430,7 @@ class SessionRoutines:
     # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def parse(self, text: str) -> list[Parsed]:
-        return self._client.gateway.planner.parse(text)
+        return self._client.services.planner.parse(text)
 
     def _as_statement(self, attempt: Callable[[], Value]) -> Value:
         """Call `attempt`. At the top, call it again after each conflict, and nest the routines that it calls."""
@@ -455,7 +458,7 @@ class SessionRoutines:
 
     def _begin_statement(self) -> None:
         """Under READ COMMITTED, make the routine's next statement see every commit that has been acknowledged."""
-        if self.context.gateway.backend.reads.waits and self._block.takes_snapshot:
+        if self.context.services.backend.reads.waits and self._block.takes_snapshot:
             self.context.catch_up()
         if not self._is_top:  # At the top, `Runner.execute` advances the snapshot.
             self._block.advance_nested(self.depth)
@@ -489,7 +492,7 @@ class SessionRoutines:
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
         variables = query.binder_variables(values)
-        planned = self._client.gateway.planner.plan_inner(self.context, query.node, Arguments(values, (), variables))
+        planned = self._client.services.planner.plan_inner(self.context, query.node, Arguments(values, (), variables))
         found = planned, _record_class(planned.columns) if planned.returns_rows else None
         if ENABLED.plan_cache and not planned.bound.depends_on_bind_time:
             query.keep(key, found)
@@ -525,7 +528,7 @@ class SessionRoutines:
             raise SqlError("0A000", f"{name} is not allowed in a non-volatile function")
         self.tick()  # A command may spend nearly all its time where the watchdog cannot preempt it.
         if isinstance(node, ast.Do):
-            if client.gateway.options.profile.is_strict:
+            if client.services.options.profile.is_strict:
                 check_syntax(node)
             self._do(node)
             return Result([], 0, None)

@@ -54,7 +54,7 @@ def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") ->
             return None
         modes = node.modes
         if modes is not None and (
-            modes.as_of is not None or (modes.isolation and client.gateway.options.profile.is_strict)
+            modes.as_of is not None or (modes.isolation and client.services.options.profile.is_strict)
         ):
             return None
         block.begin([] if modes is None else mode_settings(modes))

@@ -6,9 +6,9 @@ from collections.abc import Callable, Generator
 from functools import partial
 
 from frontend.errors import SqlError
-from frontend.gateway.plan_cache import Arguments, PlannedStatement
 from frontend.offload.interruptible import Work
 from frontend.offload.tasks import Interrupted, Signal
+from frontend.services.plans.plan_cache import Arguments, PlannedStatement
 from frontend.session.commands import copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query

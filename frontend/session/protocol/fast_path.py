@@ -19,7 +19,7 @@ from functools import cache, lru_cache, partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any
 
-from frontend.gateway.plan_cache import PlannedStatement
+from frontend.services.plans.plan_cache import PlannedStatement
 from frontend.session.state.prepared import LONG, PreparedStatement, expand_formats
 from frontend.sql.parser import ast
 from frontend.types.integers import SURE_BYTES, SURE_DIGITS
@@ -28,8 +28,8 @@ from storage.catalog.type_oids import is_user_type
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import BoundedCache
-    from frontend.gateway.statement_statistics import StatementTimings
+    from frontend.services.plans.plan_cache import BoundedCache
+    from frontend.services.statement_statistics import StatementTimings
     from frontend.session.state.client import Client
     from frontend.sql.parser.parameter_lists import ParameterLists
     from frontend.wire.codec.row_encoder import RowEncoder

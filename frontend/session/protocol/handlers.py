@@ -29,11 +29,11 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge, raising_if_too_large
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS, SUSPENDABLE
-from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, LiftedPlan, PlannedStatement, describe
-from frontend.gateway.usage import Account
 from frontend.offload.interruptible import offloaded_to
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
+from frontend.services.plans.plan_cache import PLANNABLE, BoundedCache, LiftedPlan, PlannedStatement, describe
+from frontend.services.usage import Account
 from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
 from frontend.session.commands.routines import SessionRoutines
@@ -68,7 +68,7 @@ from storage.waiting import Pending, WouldBlock, wait
 
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.wire.session_contract import Connection
 
 BATCHES_MAX = 1000
@@ -98,13 +98,13 @@ class Session(Client):
 
     timer: StatementTimer | None
 
-    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
-        super().__init__(connection, gateway, login)
-        self.reads = gateway.backend.reads
+    def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
+        super().__init__(connection, services, login)
+        self.reads = services.backend.reads
         self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
         self._prepared = self.statements.by_name
         settings = self.settings
-        settings.live.update({name: partial(str, value) for name, value in gateway.options.facts.items()})
+        settings.live.update({name: partial(str, value) for name, value in services.options.facts.items()})
         settings.live["lc_collate"] = lambda: self.context.catalog.database.locale.collate
         settings.live["lc_ctype"] = lambda: self.context.catalog.database.locale.ctype
         settings.live["boreal.read_path"] = lambda: self.reads.path
@@ -113,7 +113,7 @@ class Session(Client):
         self.context.system = SessionInformation(self)
         self.context.routines = SessionRoutines(self, dispatch.run)
         initial_settings.apply(self.context, connection.startup)
-        if gateway.options.profile.is_strict:
+        if services.options.profile.is_strict:
             strict.restrict(self)
         self.block.modes.load_defaults()
         self.block.modes.reset()
@@ -128,7 +128,7 @@ class Session(Client):
         self._reported_version = settings.version
         for name, value in self._reported.items():
             connection.send(messages.parameter_status(name, value))
-        gateway.sessions.open.add(self)
+        services.sessions.open.add(self)
         self._set_account()
         self.block.counts.sessions += 1
 
@@ -163,7 +163,7 @@ class Session(Client):
         context, role = self.context, self.context.login_role_oid
         application = self.settings.get("application_name") or ""
         account = Account(role, context.role_name(role) or "", context.database_name, application)
-        self.gateway.usage.open(self.meter, account)
+        self.services.usage.open(self.meter, account)
 
     def _set_timer(self) -> None:
         self.timer = self.replies.timer = timer_for(self)
@@ -364,7 +364,7 @@ class Session(Client):
             assert planned is not None
             return planned, parameters
         sql = self.current_sql
-        return self.gateway.planner.plan_text(self.context, self.gateway.planner.parse(sql)[0], sql)
+        return self.services.planner.plan_text(self.context, self.services.planner.parse(sql)[0], sql)
 
     def _run_and_reply(self, run: Repeat, commits: bool, missed: Pending | None) -> Generator[Signal, None, None]:
         """Run a statement in a task, and send its reply once any commit that it implies has succeeded.
@@ -398,7 +398,7 @@ class Session(Client):
             self.state_changed_us = postgres_now()
             self.tasks.start(simple_query.run_large(self, sql))
             return
-        planner, meter, began = self.gateway.planner, self.meter, perf_counter()
+        planner, meter, began = self.services.planner, self.meter, perf_counter()
         key, literals = fingerprint(sql) if len(sql) > _CONTROL_CHARACTERS_MAX else ("", None)
         if literals is not None and (lifted := planner.cached_lifted(self.context, key, literals)) is not None:
             planned = lifted.planned
@@ -436,7 +436,7 @@ class Session(Client):
         self.context.begin_statement(in_block)
         if lifted.converters is not None:
             try:
-                literals = self.gateway.planner.literal_values(self.context, lifted, sql, literals)
+                literals = self.services.planner.literal_values(self.context, lifted, sql, literals)
             except MustRetry:
                 return False
         formats = planned.text_formats
@@ -470,9 +470,9 @@ class Session(Client):
         if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
         elif (
-            self.gateway.planner.is_planned(self.context, sql, parameter_types)
-            or self.gateway.planner.cached_control(sql)
-            or self.gateway.planner.cached_lists(self.context, sql, parameter_types)
+            self.services.planner.is_planned(self.context, sql, parameter_types)
+            or self.services.planner.cached_control(sql)
+            or self.services.planner.cached_lists(self.context, sql, parameter_types)
         ):
             self._parse(name, sql, parameter_types)
         else:
@@ -910,7 +910,7 @@ class Session(Client):
 
         DSQL ignores the request. It has no budgets, so the wait for one can be canceled under every profile.
         """
-        if not self.gateway.options.profile.is_strict or self.throttle.is_waiting:
+        if not self.services.options.profile.is_strict or self.throttle.is_waiting:
             self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
 
     def pause_writing(self) -> None:
@@ -931,8 +931,8 @@ class Session(Client):
         self.portals.close_all()
         self._prepared.clear()
         self.block.abandon()
-        self.gateway.sessions.open.discard(self)
-        self.gateway.usage.close(self.meter)
+        self.services.sessions.open.discard(self)
+        self.services.usage.close(self.meter)
 
 
 INLINE_EXECUTORS.add(Session._answer)

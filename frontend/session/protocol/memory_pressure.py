@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.gateway.plan_cache import text_bytes
+from frontend.services.plans.plan_cache import text_bytes
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.listen import WAITING_BYTES_MAX
@@ -15,7 +15,7 @@ from frontend.sql.executor.state import size_of
 from storage.local.write_spill import in_memory
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ class _Holder(NamedTuple):
     end: Callable[[SqlError], object]
 
 
-def end_largest(gateway: Gateway, excess_bytes: int, worker_bytes: Mapping[int, int]) -> int:
+def end_largest(services: Services, excess_bytes: int, worker_bytes: Mapping[int, int]) -> int:
     """End the work that holds the most memory with 53200, until `excess_bytes` are covered. Return how much was ended.
 
     A statement in a forked worker fails, and its session goes on. A session that itself holds the memory is terminated.
@@ -40,12 +40,12 @@ def end_largest(gateway: Gateway, excess_bytes: int, worker_bytes: Mapping[int, 
     Args:
         worker_bytes: The private memory of each forked worker, by process ID.
     """
-    in_workers = {worker.tasks: worker_bytes.get(worker.pid, 0) for worker in gateway.workers.running}
-    clients = [client for client in clients_of(gateway) if not _is_committing(client)]
+    in_workers = {worker.tasks: worker_bytes.get(worker.pid, 0) for worker in services.workers.running}
+    clients = [client for client in clients_of(services) if not _is_committing(client)]
     holders = [_session(client) for client in clients]
     holders += [
         _Holder(each.held_bytes, "HTTP connection", None, each.terminate)
-        for each in gateway.sessions.http_connections()
+        for each in services.sessions.http_connections()
     ]
     holders += [_statement(client, in_workers[client.tasks]) for client in clients if client.tasks in in_workers]
     holders = sorted((each for each in holders if each[0] >= VICTIM_BYTES_MIN), key=lambda each: -each[0])
@@ -93,6 +93,6 @@ def _held_bytes(client: Client) -> int:
         size += sum(map(size_of, portal.parameters)) + (portal.state.kept_bytes if portal.state is not None else 0)
     size += sum(text_bytes(statement.sql) for statement in client.statements.by_name.values())
     if (transaction := client.block.transaction) is not None:
-        size += min(transaction.buffer.bytes, client.gateway.options.transaction_bytes_max)
+        size += min(transaction.buffer.bytes, client.services.options.transaction_bytes_max)
         size += _WRITE_BYTES * len(in_memory(transaction.buffer.writes))
     return size

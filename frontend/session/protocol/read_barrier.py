@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.gateway.plan_cache import PLANNABLE
 from frontend.offload.offloadable import TEXT_HERE_MAX
+from frontend.services.plans.plan_cache import PLANNABLE
 from frontend.settings.settings import IDENTITY
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import fingerprint
@@ -71,14 +71,17 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
         if kind == _QUERY:
             sql = body[:-1].decode()
             key, literals = fingerprint(sql)
-            if literals is not None and client.gateway.planner.cached_lifted(client.context, key, literals) is not None:
+            if (
+                literals is not None
+                and client.services.planner.cached_lifted(client.context, key, literals) is not None
+            ):
                 return True  # Hot path: a query with a cached plan is not parsed.
-            return any(reads_now(client, each.statement) for each in client.gateway.planner.parse(sql))
+            return any(reads_now(client, each.statement) for each in client.services.planner.parse(sql))
         if kind == _PARSE:
             sql = messages.parse_parse(body)[1]
-            if (lists := find_lists(sql)) is not None and client.gateway.planner.parse_lists(lists) is not None:
+            if (lists := find_lists(sql)) is not None and client.services.planner.parse_lists(lists) is not None:
                 return True
-            return any(isinstance(each.statement, PLANNABLE) for each in client.gateway.planner.parse(sql))
+            return any(isinstance(each.statement, PLANNABLE) for each in client.services.planner.parse(sql))
         if kind == _DESCRIBE:
             target, name = messages.parse_target(body, "DESCRIBE")
             return target == "S" and isinstance(client.statements.find(name).node, PLANNABLE)

@@ -34,7 +34,7 @@ from storage.catalog.objects import Role
 
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.wire.session_contract import Connection
     from journal.event import Verdict
 
@@ -55,13 +55,13 @@ def require_replication(role: Role, catalog_role_is_superuser: bool) -> None:
 class ReplicationSession(Session):
     """A session that also accepts replication commands. See `frontend.wire.session_contract.Session`."""
 
-    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
-        record = gateway.view.catalogs.first.objects[login.role]
+    def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
+        record = services.view.catalogs.first.objects[login.role]
         assert isinstance(record, Role)  # the role has just logged in
-        require_replication(record, is_superuser(gateway.view.catalogs.first, login.role))
-        if gateway.backend.stream is None:
+        require_replication(record, is_superuser(services.view.catalogs.first, login.role))
+        if services.backend.stream is None:
             raise SqlError("0A000", "change streaming is not available on this node", severity="FATAL")
-        super().__init__(connection, gateway, login)
+        super().__init__(connection, services, login)
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether this node must catch up with the latest commits before handling a message.
@@ -91,7 +91,7 @@ class ReplicationSession(Session):
     def _only_shows(self, sql: str) -> bool:
         if len(sql) > TEXT_HERE_MAX:  # The parser would block the node.
             return False
-        return all(isinstance(each.statement, ast.Show) for each in self.gateway.planner.parse(sql))
+        return all(isinstance(each.statement, ast.Show) for each in self.services.planner.parse(sql))
 
     def _run(self, sql: str) -> Steps[None]:
         if self.block.state is FAILED:
@@ -123,8 +123,8 @@ class ReplicationSession(Session):
         database = self.connection.startup.database if self.connection.startup.replication == "database" else None
         end = yield from self.slots.end()
         row = (
-            str(self.gateway.options.system_identifier),
-            self.gateway.backend.timelines.number,
+            str(self.services.options.system_identifier),
+            self.services.backend.timelines.number,
             format_lsn(end),
             database,
         )
@@ -132,13 +132,13 @@ class ReplicationSession(Session):
         self._answer_row(names, (oids.TEXT, oids.INT8, oids.TEXT, oids.TEXT), row, "IDENTIFY_SYSTEM")
 
     def _read_slot(self, command: replication_commands.ReadSlot) -> None:
-        if self.gateway.slots.find(command.name) is not None:
+        if self.services.slots.find(command.name) is not None:
             raise SqlError("0A000", "cannot use READ_REPLICATION_SLOT with a logical replication slot")
         names, types = ("slot_type", "restart_lsn", "restart_tli"), (oids.TEXT, oids.TEXT, oids.INT8)
         self._answer_row(names, types, (None, None, None), "READ_REPLICATION_SLOT")
 
     def _create(self, command: replication_commands.CreateSlot) -> Steps[None]:
-        self.gateway.slots.require_new(command.name)
+        self.services.slots.require_new(command.name)
         refusal = self._snapshot_refusal(command.snapshot)
         if refusal:
             raise SqlError("XX000", f"CREATE_REPLICATION_SLOT ... (SNAPSHOT '{command.snapshot}') must {refusal}")
@@ -172,9 +172,9 @@ class ReplicationSession(Session):
     def _start(self, command: replication_commands.StartReplication) -> Steps[None]:
         if self.block.state.in_block:
             raise SqlError("25001", "START_REPLICATION cannot run inside a transaction block")
-        self.gateway.slots.require_free(self.gateway.slots.require(command.name), self.slots.process_id)
+        self.services.slots.require_free(self.services.slots.require(command.name), self.slots.process_id)
         output = output_of(command.options, command.name)
-        start_lsn, timelines = self.slots.on_timeline(command.lsn), self.gateway.backend.timelines
+        start_lsn, timelines = self.slots.on_timeline(command.lsn), self.services.backend.timelines
         # PostgreSQL waits for a future LSN. After a restore it more likely comes from another restore of the backup.
         if timelines.branches and start_lsn > (yield from self.slots.end()):
             raise other_timeline(command.lsn, timelines)

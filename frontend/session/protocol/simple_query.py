@@ -11,9 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.gateway.plan_cache import PLANNABLE, describe
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import TICK, Signal
+from frontend.services.plans.plan_cache import PLANNABLE, describe
 from frontend.session.commands import bulk_values, copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol.read_barrier import reads_now
@@ -39,7 +39,7 @@ def run(client: Client, sql: str) -> Generator[Signal, None, None]:
     """Run all statements of a Query message."""
     if (yield from bulk_values.run(client, sql)):
         return
-    parsed = client.gateway.planner.parse_query(sql)
+    parsed = client.services.planner.parse_query(sql)
     yield from _run_all(client, parsed, len(parsed), sql)
 
 
@@ -82,7 +82,7 @@ def _read_large(client: Client, sql: str) -> Generator[Signal, None, bytes | lis
     If it is a single query or DML statement, run it and return its CommandComplete. Otherwise return (text, position,
     must run in a worker) for each statement.
     """
-    parsed = client.gateway.planner.parse(sql)
+    parsed = client.services.planner.parse(sql)
     if len(parsed) == 1 and isinstance(parsed[0].statement, PLANNABLE) and client.block.state is not FAILED:
         return (yield from _plan_and_stream(client, parsed[0], sql))
     return [
@@ -94,7 +94,7 @@ def _read_large(client: Client, sql: str) -> Generator[Signal, None, bytes | lis
 def _read_again(client: Client, pieces: list[tuple[str, int, bool]]) -> Iterator[Parsed]:
     """Yield the statements of a large message. Large ones get a placeholder and are parsed in a worker."""
     for source, position, is_large in pieces:
-        statement = _UNPARSED if is_large else client.gateway.planner.parse(source)[0].statement
+        statement = _UNPARSED if is_large else client.services.planner.parse(source)[0].statement
         yield Parsed(statement, source, position)
 
 
@@ -166,5 +166,5 @@ def _run_statement(client: Client, parsed: Parsed, whole: str | None) -> Generat
 
 def _plan_and_stream(client: Client, parsed: Parsed, whole: str | None) -> Generator[Signal, None, bytes]:
     """Plan a statement and run it to completion (see `stream`)."""
-    planned, parameters = client.gateway.planner.plan_text(client.context, parsed, whole)
+    planned, parameters = client.services.planner.plan_text(client.context, parsed, whole)
     return (yield from stream(client, planned, parameters, planned.text_formats, describes=True))

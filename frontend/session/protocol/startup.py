@@ -12,12 +12,12 @@ from frontend.session.state import identity
 from frontend.session.state.client import clients_of
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.wire import session_contract
     from frontend.wire.session_contract import Connection
 
 
-def open_session(gateway: Gateway, connection: Connection) -> session_contract.Session:
+def open_session(services: Services, connection: Connection) -> session_contract.Session:
     """Check and audit the login, and return the session for an authenticated connection.
 
     If other nodes count toward a connection limit, the connection is suspended until they have answered.
@@ -27,22 +27,24 @@ def open_session(gateway: Gateway, connection: Connection) -> session_contract.S
     """
     startup = connection.startup
     try:
-        login = identity.require_login(gateway.view.catalogs, startup, [client.login for client in clients_of(gateway)])
+        login = identity.require_login(
+            services.view.catalogs, startup, [client.login for client in clients_of(services)]
+        )
     except SqlError as error:
         note_login(startup, error)
         raise
-    if gateway.sessions.draining:
+    if services.sessions.draining:
         raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
     opened = ReplicationSession if startup.replication else Session
-    if not identity.has_regional_limit(gateway, login):
+    if not identity.has_regional_limit(services, login):
         note_login(startup)
-        return opened(connection, gateway, login)
+        return opened(connection, services, login)
 
     def checked(error: SqlError | None) -> None:
         note_login(startup, error)
         connection.resume(error)
 
-    session = opened(connection, gateway, login)
+    session = opened(connection, services, login)
     connection.suspend()
-    identity.check_in_region(gateway, session, startup, checked, is_stream=False)
+    identity.check_in_region(services, session, startup, checked, is_stream=False)
     return session

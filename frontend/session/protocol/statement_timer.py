@@ -17,7 +17,7 @@ import math
 from time import perf_counter
 from typing import TYPE_CHECKING
 
-from frontend.gateway.statement_statistics import LATEST_MAX, StatementTimings
+from frontend.services.statement_statistics import LATEST_MAX, StatementTimings
 from frontend.settings.settings import TRACK_STATEMENTS
 from frontend.sql.parser.redaction import format_for_log
 
@@ -42,7 +42,7 @@ class StatementTimer:
     def __init__(self, client: Client, milliseconds_min: int, *, is_counted: bool) -> None:
         self._client = client
         self.seconds_min = milliseconds_min / 1000 if milliseconds_min >= 0 else math.inf
-        self._statistics = client.gateway.statement_statistics if is_counted else None
+        self._statistics = client.services.statement_statistics if is_counted else None
         self._meter = client.meter
         self._reading = (
             client.meter.seconds,

@@ -9,7 +9,7 @@ lock that an earlier attempt acquired is no longer counted, but stays reserved u
 next attempt will probably acquire it again.
 
 A lock can be held at both levels, and is released when both counts reach zero. The wait queues that sessions share are
-in `frontend.gateway.advisory_locks`.
+in `frontend.services.locks.advisory_locks`.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import AdvisoryKey, LockRow, Steps
-from frontend.gateway.advisory_locks import AdvisoryLockRequest, LockKey
+from frontend.services.locks.advisory_locks import AdvisoryLockRequest, LockKey
 from frontend.transaction.lock_requests import confirm_locks
 
 if TYPE_CHECKING:
-    from frontend.gateway.advisory_locks import AdvisoryLocks, Done
-    from frontend.gateway.node_state import Gateway
     from frontend.offload.tasks import TaskRunner
+    from frontend.services.locks.advisory_locks import AdvisoryLocks, Done
+    from frontend.services.node_state import Services
     from frontend.session.state.lock_wait import LockWait
     from frontend.session.state.slots import SessionSlots
     from frontend.session.state.transaction_block import TransactionBlock
@@ -63,14 +63,14 @@ class SessionLocks:
 
     def __init__(
         self,
-        gateway: Gateway,
+        services: Services,
         session: SessionSlots,
         lock_wait: LockWait,
         block: TransactionBlock,
         tasks: TaskRunner,
     ) -> None:
-        self._locks = gateway.locks
-        self._row_locks = gateway.row_locks
+        self._locks = services.locks
+        self._row_locks = services.row_locks
         self._session = session
         self._lock_wait = lock_wait
         self._block = block

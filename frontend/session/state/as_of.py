@@ -36,7 +36,7 @@ from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.session.state.clock import POSTGRES_EPOCH_US, postgres_now
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState, Sleep
-from frontend.sql.functions.datetime_arithmetic import timestamptz_plus_interval
+from frontend.sql.functions.dates.datetime_arithmetic import timestamptz_plus_interval
 from frontend.sql.parser import ast
 from frontend.sql.plan.walk import SUBQUERIES, walk
 from frontend.transaction.transaction import Transaction
@@ -77,7 +77,7 @@ def begin(
         SqlError: 25001 if the transaction already has a different snapshot; 55000 if events could still commit at the
             timestamp after `WAIT_SECONDS_MAX`; any error of `resolve_target` or `_snapshot`.
     """
-    if context.gateway.options.profile.is_strict:
+    if context.services.options.profile.is_strict:
         check_syntax(clause)
     if context.block.transaction is not None and context.block.modes.as_of is None:
         raise _has_snapshot()
@@ -88,8 +88,8 @@ def begin(
     else:
         waited = 0.0
         while not _closed(context, wanted):
-            if not waited and context.gateway.view.store.is_remote:
-                context.gateway.backend.reads.barrier(lambda _: None)  # its reply advances the closed timestamp
+            if not waited and context.services.view.store.is_remote:
+                context.services.backend.reads.barrier(lambda _: None)  # its reply advances the closed timestamp
             if waited >= WAIT_SECONDS_MAX:
                 raise SqlError("55000", "transactions may still commit at or before the AS OF timestamp")
             yield Sleep(_WAIT_SECONDS)
@@ -105,7 +105,7 @@ def begin_at_position(context: SessionContext, position: int) -> Generator[Signa
     """
     clause = ast.AsOf(kind="position", argument=ast.Constant(kind="integer", value=str(position)))
     wanted = context.catalog.database_oid, position
-    if any(wanted in session.block.exported for session in context.gateway.sessions.open):
+    if any(wanted in session.block.exported for session in context.services.sessions.open):
         enter(context, _snapshot(context, clause, position), is_historical=False)
     else:
         yield from begin(context, clause)
@@ -167,9 +167,9 @@ def is_unresolved(context: SessionContext, clause: ast.AsOf) -> bool:
     """
     if parameter_numbers(clause):
         return True
-    gateway = context.gateway
-    on_its_way = clause.kind == "position" and gateway.backend.reads.waits
-    return on_its_way and resolve_target(context, clause, {}, {}) > gateway.view.frontier.position
+    services = context.services
+    on_its_way = clause.kind == "position" and services.backend.reads.waits
+    return on_its_way and resolve_target(context, clause, {}, {}) > services.view.frontier.position
 
 
 def _wait_for_position(context: SessionContext, position: int) -> Generator[Signal, None, None]:
@@ -178,8 +178,8 @@ def _wait_for_position(context: SessionContext, position: int) -> Generator[Sign
     The wait is as long as that of a strong read. A node that cannot reach the others continues with the events that it
     has.
     """
-    reads = context.gateway.backend.reads
-    if position > context.gateway.view.frontier.position and reads.waits:
+    reads = context.services.backend.reads
+    if position > context.services.view.frontier.position and reads.waits:
         answers: list[SqlError | None] = []
         reads.barrier(answers.append)
         while not answers:
@@ -187,7 +187,7 @@ def _wait_for_position(context: SessionContext, position: int) -> Generator[Sign
 
 
 def _require_position(context: SessionContext, clause: ast.AsOf, position: int) -> None:
-    newest = context.gateway.view.frontier.position
+    newest = context.services.view.frontier.position
     if position > newest:
         raise SqlError(
             "22023",
@@ -207,24 +207,24 @@ def _has_snapshot() -> SqlError:
 
 def _closed(context: SessionContext, wanted_us: int) -> bool:
     """Check whether no new event can appear with a commit timestamp at or before `wanted_us`."""
-    if wanted_us <= context.gateway.view.snapshot:
+    if wanted_us <= context.services.view.snapshot:
         return True
-    closed_us = context.gateway.backend.history.closed_us()
+    closed_us = context.services.backend.history.closed_us()
     return closed_us is None or wanted_us <= closed_us
 
 
 def _commit_ts(context: SessionContext, position: int) -> int | None:
     """Return `History.commit_ts`. A forked worker asks the node, which may have to ask a journal member."""
-    worker_side = context.gateway.workers.worker_side
+    worker_side = context.services.workers.worker_side
     if worker_side is None:
-        return context.gateway.backend.history.commit_ts(position)
+        return context.services.backend.history.commit_ts(position)
     found: int | None = worker_side.ask("system", "commit_ts", position)
     return found
 
 
 def _snapshot(context: SessionContext, clause: ast.AsOf, wanted: int) -> int:
     """Return the snapshot for a target timestamp or position. Raise 72000 if it is no longer retained."""
-    view = context.gateway.view
+    view = context.services.view
     if clause.kind == "position":
         found = _commit_ts(context, wanted) if wanted else 0
         if found is None:
@@ -268,7 +268,7 @@ def resolve_target(
     value, type_oid = _argument(context, clause, parameters, types)
     if value is None:
         raise SqlError("22023", f"AS OF {_NAMES[clause.kind]} must not be null", position=clause.position or None)
-    view = context.gateway.view
+    view = context.services.view
     if clause.kind == "position":
         if type_oid not in _INTEGERS:
             raise _wrong_type(clause)
@@ -349,7 +349,7 @@ def parameter_types(context: SessionContext, clause: ast.AsOf, declared: Sequenc
     if not numbers:
         return {}
     query, types = _query(clause, numbers, {n: oid for n, oid in enumerate(declared, 1) if oid})
-    return dict(zip(numbers, context.gateway.planner.plan_node(context, query, types).parameters, strict=True))
+    return dict(zip(numbers, context.services.planner.plan_node(context, query, types).parameters, strict=True))
 
 
 def _query(clause: ast.AsOf, numbers: Sequence[int], types: Mapping[int, int]) -> tuple[ast.Select, list[int]]:
@@ -377,11 +377,11 @@ def _argument(
     if isinstance(argument, ast.Parameter) and types[numbers[0]] not in _CONVERTED:
         return parameters[numbers[0]], types[numbers[0]]
     query, declared = _query(clause, numbers, types)
-    planned = context.gateway.planner.plan_node(context, query, declared)
+    planned = context.services.planner.plan_node(context, query, declared)
     if planned.columns[0].type in _CONVERTED:
         target = query.targets[0]
         target.expression = ast.Cast(target.expression, ast.TypeName(["pg_catalog", "timestamptz"]))
-        planned = context.gateway.planner.plan_node(context, query, declared)
+        planned = context.services.planner.plan_node(context, query, declared)
     for node in walk(planned.bound.plan):
         if isinstance(node, SUBQUERIES):
             raise SqlError("0A000", "cannot use subquery in AS OF", position=clause.position or None)
@@ -398,8 +398,10 @@ def standalone_execution(context: SessionContext, parameters: Sequence[Any]) -> 
 
     Use it for expressions that must be evaluated before the transaction's snapshot is chosen.
     """
-    gateway = context.gateway
-    reader = Transaction(gateway.view.store, gateway.view.snapshot, gateway.backend.next_transaction_id, read_only=True)
+    services = context.services
+    reader = Transaction(
+        services.view.store, services.view.snapshot, services.backend.next_transaction_id, read_only=True
+    )
     return ExecutionState(reader, parameters, context)
 
 

@@ -39,7 +39,7 @@ from frontend.transaction.meter import Meter
 from frontend.transaction.remote_locks import Requester
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.session.state.copy_input import CopyInput
     from frontend.session.state.walsender import WalSender
     from frontend.wire.session_contract import Connection
@@ -49,7 +49,7 @@ class Client:
     """The components of one session: settings, transaction state, prepared statements, portals, locks and replies.
 
     Attributes:
-        gateway: State shared with the node's other sessions. `view` and `workers` are shortcuts into it.
+        services: State shared with the node's other sessions. `view` and `workers` are shortcuts into it.
         copy_input: Buffered input of the COPY FROM STDIN in progress, or None.
         sender: The WAL sender while the session streams logical replication, or None.
         timer: Measures statement durations; None if they are neither logged nor tracked.
@@ -59,38 +59,38 @@ class Client:
     """
 
     __slots__ = (
-        "__weakref__", "block", "connection", "context", "copy_input", "current_sql", "gateway", "inbox", "limits",
+        "__weakref__", "block", "connection", "context", "copy_input", "current_sql", "services", "inbox", "limits",
         "lock_wait", "locks", "meter", "missed_nodes", "portals", "replies", "runner", "sender", "settings", "slots",
         "started_us", "state_changed_us", "statements", "tasks", "throttle", "timer", "view", "workers",
     )  # fmt: skip
 
-    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
+    def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
         self.connection = connection
-        self.gateway = gateway
-        self.view = gateway.view
-        self.workers = gateway.workers
+        self.services = services
+        self.view = services.view
+        self.workers = services.workers
         self.settings = Settings()
         self.meter = Meter()
         self.tasks = TaskRunner(connection, self.meter)
         requester = Requester(connection.startup.process_id, login.database, self.tasks)
-        self.block = TransactionBlock(self, gateway, self.settings, self.meter, requester)
+        self.block = TransactionBlock(self, services, self.settings, self.meter, requester)
         self.context = SessionContext(
-            connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), login.role
+            connection, services, self.settings, self.block, services.sequences.session(self.tasks), login.role
         )
-        free_bytes_min = gateway.options.overflow.free_bytes_min if gateway.options.overflow is not None else 0
-        files = TemporaryFiles(gateway.options.temporary_directory, self.block.counts, free_bytes_min)
+        free_bytes_min = services.options.overflow.free_bytes_min if services.options.overflow is not None else 0
+        files = TemporaryFiles(services.options.temporary_directory, self.block.counts, free_bytes_min)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
-        retry = StatementRetry(gateway.row_locks, self.lock_wait, self.block, self.tasks, connection)
-        self.throttle = Throttle(gateway, self.context, partial(clients_of, gateway))
+        retry = StatementRetry(services.row_locks, self.lock_wait, self.block, self.tasks, connection)
+        self.throttle = Throttle(services, self.context, partial(clients_of, services))
         self.runner = Runner(self, self.block, self.context, self.limits, retry, self.throttle)
-        self.statements = Statements(gateway, self.block, self.context)
+        self.statements = Statements(services, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others
-        self.inbox = SessionInbox(gateway.notifications, login.database, connection, self.block)
-        self.slots = SessionSlots(gateway, connection, self.context, self.tasks)
-        self.locks = SessionLocks(gateway, self.slots, self.lock_wait, self.block, self.tasks)
+        self.inbox = SessionInbox(services.notifications, login.database, connection, self.block)
+        self.slots = SessionSlots(services, connection, self.context, self.tasks)
+        self.locks = SessionLocks(services, self.slots, self.lock_wait, self.block, self.tasks)
         self.sender: WalSender | None = None
         self.copy_input: CopyInput | None = None
         self.timer: Timer | None = None
@@ -121,9 +121,9 @@ class Client:
             self.limits.watch()
 
     def _portals_of_others(self) -> Iterator[Portals]:
-        return (client.portals for client in clients_of(self.gateway) if client is not self)
+        return (client.portals for client in clients_of(self.services) if client is not self)
 
 
-def clients_of(gateway: Gateway) -> set[Client]:
+def clients_of(services: Services) -> set[Client]:
     """Return all sessions of this node."""
-    return cast("set[Client]", gateway.sessions.open)
+    return cast("set[Client]", services.sessions.open)

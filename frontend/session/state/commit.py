@@ -29,7 +29,7 @@ from journal.event import NO_PROVENANCE, Outcome, Verdict
 from storage import waiting
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.session.state.block_interfaces import Block
     from frontend.session.state.participants import Participants
     from frontend.session.state.transaction_modes import TransactionModes
@@ -51,15 +51,15 @@ class SessionCommit:
     """
 
     __slots__ = (
-        "_block", "_done", "_failure_share", "_gateway", "_metadata", "_metadata_catalog", "_metadata_version",
+        "_block", "_done", "_failure_share", "_services", "_metadata", "_metadata_catalog", "_metadata_version",
         "_modes", "_participants", "_proposed_at", "_provenance", "_settings", "may_retry",
     )  # fmt: skip
 
     def __init__(
-        self, block: Block, gateway: Gateway, settings: Settings, modes: TransactionModes, participants: Participants
+        self, block: Block, services: Services, settings: Settings, modes: TransactionModes, participants: Participants
     ) -> None:
         self._block = block
-        self._gateway = gateway
+        self._services = services
         self._settings = settings
         self._modes = modes
         self._participants = participants
@@ -121,7 +121,7 @@ class SessionCommit:
         if must_confirm:
             self._propose_when_confirmed(transaction)
         else:
-            self._gateway.committer.propose(transaction, self._provenance, self._metadata, self._decided)
+            self._services.committer.propose(transaction, self._provenance, self._metadata, self._decided)
         return False
 
     def _take_temporary(self, transaction: Transaction) -> None:
@@ -131,8 +131,8 @@ class SessionCommit:
         if block.temporary is None:
             if catalog.temporary_schema is None:
                 return
-            block.temporary = TemporaryObjects(self._gateway.temporary)
-            block.read_from(self._gateway.temporary)
+            block.temporary = TemporaryObjects(self._services.temporary)
+            block.read_from(self._services.temporary)
         block.temporary.take(transaction, catalog)
 
     def _apply_temporary_rows(self) -> None:
@@ -159,7 +159,7 @@ class SessionCommit:
             try:
                 for _ in steps:
                     return  # until the lock manager answers
-                self._gateway.committer.propose(transaction, self._provenance, self._metadata, self._decided)
+                self._services.committer.propose(transaction, self._provenance, self._metadata, self._decided)
             except LockConflict as busy:
                 self._decided(_verdict_of(busy))
             except SqlError as error:
@@ -184,7 +184,7 @@ class SessionCommit:
         done = self._done
         assert done is not None
         if verdict.outcome == 0:
-            self._gateway.committer.commits.observe(monotonic() - self._proposed_at)
+            self._services.committer.commits.observe(monotonic() - self._proposed_at)
             if block.temporary is not None:
                 self._apply_temporary_rows()
                 return
@@ -204,7 +204,7 @@ class SessionCommit:
     def error_for(self, verdict: Verdict) -> SqlError:
         """Return the client's error for a rejection, and record a conflict in the conflict log."""
         block = self._block
-        view, gateway, catalog = self._gateway.view, self._gateway, block.newest.catalog
+        view, services, catalog = self._services.view, self._services, block.newest.catalog
         transaction = block.transaction
         txid = transaction.assigned_id if transaction is not None else 0
         writes = transaction.writes if transaction is not None else {}
@@ -218,7 +218,7 @@ class SessionCommit:
             conflict = Conflict(
                 *seen, catalog.database_oid, relation, lost, isolation, txid, self._provenance, verdict.winner
             )
-            gateway.committer.conflicts.note(conflict, verdict.key)
+            services.committer.conflicts.note(conflict, verdict.key)
         return verdict_error(verdict, catalog, lost, block.session.context, txid)
 
     def abandon(self) -> None:

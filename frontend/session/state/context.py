@@ -24,7 +24,7 @@ from frontend.session.state.transaction_modes import MODES
 from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, require_short, split_identifiers
-from frontend.sql.ddl.definitions import with_calls_resolved
+from frontend.sql.ddl.stored.definitions import with_calls_resolved
 from frontend.sql.plan.snapshot_privileges import newer_than_snapshot
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
     from frontend.evaluation.trigger_data import TriggerData
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.settings.settings import Settings
     from frontend.sql.ddl.sequence_allocator import SessionSequences
@@ -72,7 +72,7 @@ class SessionContext:
 
     Attributes:
         statement_us: Statement start time in microseconds since 2000-01-01 UTC; 0 until it is first needed.
-        connection, gateway, settings, block: The session components that the context reads.
+        connection, services, settings, block: The session components that the context reads.
         sequences: The session's nextval/currval state; in a forked worker, a proxy to the node.
         login_role_oid: The role that logged in. Roles are identified by OID, so a new role with the name of a dropped
             one is a different role.
@@ -82,7 +82,7 @@ class SessionContext:
 
     __slots__ = (
         "_bytea_output", "_date_style", "_extra_float_digits", "_interval_style", "_path", "_path_key",
-        "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
+        "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "services",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
         "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role", "is_restricted",
         "plan_scope", "known_scope", "undone_oids",
@@ -94,7 +94,7 @@ class SessionContext:
     def __init__(
         self,
         connection: Connection,
-        gateway: Gateway,
+        services: Services,
         settings: Settings,
         block: TransactionBlock,
         sequences: SessionSequences,
@@ -102,7 +102,7 @@ class SessionContext:
     ) -> None:
         self.connection = connection
         self.notices = Notices(connection)
-        self.gateway = gateway
+        self.services = services
         self.settings = settings
         self.block = block
         self.sequences = sequences
@@ -173,7 +173,7 @@ class SessionContext:
             SqlError: 57P03 if this node cannot confirm that it has all commits.
             MustRetry: The caller is not running as a task.
         """
-        reads, connection = self.gateway.backend.reads, self.connection
+        reads, connection = self.services.backend.reads, self.connection
         if not reads.waits or connection.loop.time() < connection.fresh_until:
             return
         if not waiting.can_wait():
@@ -261,7 +261,7 @@ class SessionContext:
     def settings_undone(self) -> Iterator[None]:
         mark = self.settings.mark()
         yield
-        if len(self.settings.undo) > mark and (worker_side := self.gateway.workers.worker_side) is not None:
+        if len(self.settings.undo) > mark and (worker_side := self.services.workers.worker_side) is not None:
             worker_side.ask("undo_settings", mark)
         self.settings.rollback_to(mark)
 
@@ -315,7 +315,7 @@ class SessionContext:
     def provenance(self) -> Provenance:
         """Return the node ID, session role name and application name to record with a commit."""
         return (
-            self.gateway.backend.node_id,
+            self.services.backend.node_id,
             self.role_name(self.session_role_oid) or "",
             self.settings.get("application_name") or "",
         )
@@ -340,13 +340,13 @@ class SessionContext:
             authority.version,
             self.settings.version,
             role,
-            self.gateway.statistics.version,
+            self.services.statistics.version,
             block.is_historical,
         )
         if key != self._scope_key:
             self._scope_key = None  # planning can be interrupted between any two instructions
             self.check_undone_oids()
-            self._scope, self.plan_scope = self.gateway.planner.scopes(
+            self._scope, self.plan_scope = self.services.planner.scopes(
                 catalog,
                 authority.version,
                 role,
@@ -518,7 +518,7 @@ class SessionContext:
                 return "on"
             hint = f"Connect with the option -c {READ_ONLY_SESSION}=on."
             raise SqlError("55P02", f'parameter "{name}" cannot be set after connection start', hint=hint)
-        inside = self.gateway.workers.worker_side
+        inside = self.services.workers.worker_side
         if inside is not None:
             inside.ask("set_parameter", name, value, is_local, self.settings.is_at_mark)
         lowered, block = name.lower(), self.block
@@ -579,7 +579,7 @@ class SessionContext:
         Later nextval calls of this attempt are thus hidden from the retry. Calls made before this point are repeated by
         it.
         """
-        if self.gateway.workers.worker_side is None and "sequences" not in self.block.statement.restorers:
+        if self.services.workers.worker_side is None and "sequences" not in self.block.statement.restorers:
             self.block.statement.restorers["sequences"] = self.sequences.restorer()
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:

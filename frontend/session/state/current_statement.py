@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.session.state.block_interfaces import Block, Restorers
     from frontend.session.state.deferred_constraints import DeferredConstraints
     from frontend.session.state.participants import Participants
@@ -45,14 +45,14 @@ class CurrentStatement:
     """
 
     __slots__ = (
-        "_block", "_constraints", "_draft_before", "_gateway", "_modes", "_participants", "_participants_before",
+        "_block", "_constraints", "_draft_before", "_services", "_modes", "_participants", "_participants_before",
         "_savepoints", "_settings", "compounds", "is_alone", "is_nested", "refuses_ddl", "restorers",
     )  # fmt: skip
 
     def __init__(
         self,
         block: Block,
-        gateway: Gateway,
+        services: Services,
         settings: Settings,
         modes: TransactionModes,
         constraints: DeferredConstraints,
@@ -61,7 +61,7 @@ class CurrentStatement:
         restorers: Restorers,
     ) -> None:
         self._block = block
-        self._gateway = gateway
+        self._services = services
         self._settings = settings
         self._modes = modes
         self._constraints = constraints
@@ -90,8 +90,8 @@ class CurrentStatement:
         transaction = block.transaction
         assert transaction is not None
         transaction.undo_statement()
-        if self._gateway.row_locks.queues:
-            self._gateway.row_locks.grant_after_downgrade(transaction)
+        if self._services.row_locks.queues:
+            self._services.row_locks.grant_after_downgrade(transaction)
         del self._constraints.pending[self._constraints.count_before :]
         self._restore_session()
         if self._participants.are_enlisted:
@@ -110,7 +110,7 @@ class CurrentStatement:
         self._restore_session()
         self._constraints.pending.clear()
         self._participants.roll_back(None, runs_again=True)
-        transaction.restart(self._gateway.view.snapshot)
+        transaction.restart(self._services.view.snapshot)
         block.reset_snapshot()
 
     def remember_settings(self) -> None:

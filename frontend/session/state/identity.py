@@ -19,7 +19,7 @@ from frontend.types.catalog_timestamps import parse_catalog_timestamp
 from storage.catalog.objects import DATABASE_OID, Database, Role
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.settings.settings import Settings
     from frontend.wire.session_contract import Startup
     from storage.catalog.catalog import Catalog
@@ -88,11 +88,11 @@ def require_login(catalogs: Catalogs, startup: Startup, others: Collection[Logge
     return LoggedIn(role.oid, database.oid)
 
 
-def has_regional_limit(gateway: Gateway, login: LoggedIn) -> bool:
+def has_regional_limit(services: Services, login: LoggedIn) -> bool:
     """Check whether a login is subject to a connection limit toward which the sessions of other nodes count."""
-    if not gateway.region.links:
+    if not services.region.links:
         return False
-    objects = gateway.view.catalogs.first.objects
+    objects = services.view.catalogs.first.objects
     role, database = objects.get(login.role), objects.get(login.database)
     if not isinstance(role, Role) or not isinstance(database, Database):
         return True  # dropped meanwhile, which the second check reports
@@ -100,23 +100,23 @@ def has_regional_limit(gateway: Gateway, login: LoggedIn) -> bool:
 
 
 def check_in_region(
-    gateway: Gateway, session: object, startup: Startup, done: Callable[[SqlError | None], None], *, is_stream: bool
+    services: Services, session: object, startup: Startup, done: Callable[[SqlError | None], None], *, is_stream: bool
 ) -> None:
     """Repeat `require_login` with the sessions of all nodes of the region, and call `done` with its error or None.
 
     Args:
-        session: The new session or HTTP stream. It is already registered in the gateway, and must wait for `done`.
+        session: The new session or HTTP stream. It is already registered, and must wait for `done`.
     """
 
     def counted(others: list[LoggedIn]) -> None:
         try:
-            require_login(gateway.view.catalogs, startup, others)
+            require_login(services.view.catalogs, startup, others)
         except SqlError as error:
             done(error)
         else:
             done(None)
 
-    gateway.sessions.connection_limits.count(session, counted, with_streams=is_stream)
+    services.sessions.connection_limits.count(session, counted, with_streams=is_stream)
 
 
 def _catalog_of(catalogs: Catalogs, name: str) -> Catalog:

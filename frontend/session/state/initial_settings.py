@@ -30,7 +30,7 @@ def apply(context: SessionContext, startup: Startup) -> None:
     assert isinstance(role, Role)
     global_defaults, database = catalog.objects.get(DATABASE_OID), catalog.database
     assert isinstance(global_defaults, Database)
-    for name, value in context.gateway.options.profile.defaults.items():
+    for name, value in context.services.options.profile.defaults.items():
         settings.set_base(name, value)
     for layer in (global_defaults.default_settings, database.settings, role.settings, role.settings_in(database.oid)):
         for name, value in layer.items():
@@ -66,7 +66,7 @@ def apply(context: SessionContext, startup: Startup) -> None:
 
 
 def _begin_with(context: SessionContext, role: Role, name: str, value: str) -> None:
-    if context.gateway.options.profile.is_strict:
+    if context.services.options.profile.is_strict:
         check_parameter(name)
     if name.lower() == "role":
         chosen = find_role(context, "role", value) if value.lower() != "none" else NO_ROLE

@@ -1,7 +1,7 @@
 """A session's LISTEN channels and its queue of undelivered notifications.
 
     LISTEN, UNLISTEN ──COMMIT──▶ channels
-    `frontend.gateway.notifications` ──▶ queue ──▶ client, between transactions
+    `frontend.services.notifications` ──▶ queue ──▶ client, between transactions
 
 An idle client receives notifications immediately. A client with a statement or transaction in progress receives them
 just before the ReadyForQuery that ends it. Only notifications on channels that the session listens to at delivery time
@@ -19,10 +19,10 @@ from collections.abc import Set
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.gateway.notifications import Channel
+from frontend.services.notifications import Channel
 
 if TYPE_CHECKING:
-    from frontend.gateway.notifications import Notification, Notifications
+    from frontend.services.notifications import Notification, Notifications
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.wire.session_contract import Connection
 

@@ -18,7 +18,7 @@ from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
 from frontend.sql.executor.state import size_of
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import PlannedStatement
+    from frontend.services.plans.plan_cache import PlannedStatement
     from frontend.session.state.context import Basis
     from frontend.session.state.prepared import PreparedStatement
     from frontend.session.state.runner import Runner

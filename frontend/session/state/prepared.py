@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
-from frontend.gateway.bulk_values import find_values, parameter_rows, plan_prepared
-from frontend.gateway.parameter_lists import plan_lists
-from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, PlannedStatement, text_bytes
-from frontend.gateway.plan_service import PARSED_TEXT_MAX
+from frontend.services.plans.bulk_values import find_values, parameter_rows, plan_prepared
+from frontend.services.plans.parameter_lists import plan_lists
+from frontend.services.plans.plan_cache import PLANNABLE, BoundedCache, PlannedStatement, text_bytes
+from frontend.services.plans.plan_service import PARSED_TEXT_MAX
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
@@ -26,7 +26,7 @@ from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.session.state.context import SessionContext
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.parser.bulk_values import LongValues
@@ -106,8 +106,8 @@ class Statements:
 
     __slots__ = ("_block", "_context", "_decoders", "_planner", "by_name")
 
-    def __init__(self, gateway: Gateway, block: TransactionBlock, context: SessionContext) -> None:
-        self._planner = gateway.planner
+    def __init__(self, services: Services, block: TransactionBlock, context: SessionContext) -> None:
+        self._planner = services.planner
         self._block = block
         self._context = context
         self._decoders: BoundedCache[Hashable, list[Callable[[bytes], Any]]] = BoundedCache(

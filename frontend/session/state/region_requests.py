@@ -1,11 +1,11 @@
-"""Requests from a running statement to the other SQL nodes of the region (`frontend.gateway.region`)."""
+"""Requests from a running statement to the other SQL nodes of the region (`frontend.services.region`)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from frontend.gateway.region import ANSWER_SECONDS_MAX
+from frontend.services.region import ANSWER_SECONDS_MAX
 from journal.remote.channel import Body, Kind, Result
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def ask_region(
     Raises:
         SqlError: The statement was canceled or timed out.
     """
-    tasks, region = client.tasks, client.gateway.region
+    tasks, region = client.tasks, client.services.region
     expected = {*region.links, *region.lost_at}
     found: list[dict[str, Result]] = []
     is_waiting = False

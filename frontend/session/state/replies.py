@@ -10,8 +10,8 @@ from collections.abc import Callable, Generator, Hashable, Iterator, Sequence
 from operator import length_hint
 from typing import TYPE_CHECKING, Any, Protocol
 
-from frontend.gateway.plan_cache import BoundedCache
 from frontend.offload.tasks import TICK, WRITABLE, Signal
+from frontend.services.plans.plan_cache import BoundedCache
 from frontend.types import oids
 from frontend.types.encodings import Recoder, binary_recoder, recoder_for
 from frontend.types.registry import binary_encoder, text_encoder

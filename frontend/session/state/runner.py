@@ -39,9 +39,9 @@ from storage.catalog.partitions import ancestors, subtree
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import PlannedStatement
     from frontend.offload.offloadable import OffloadableSession
     from frontend.offload.tasks import Signal
+    from frontend.services.plans.plan_cache import PlannedStatement
     from frontend.session.state.context import SessionContext
     from frontend.session.state.limits import Limits
     from frontend.session.state.retry import StatementRetry

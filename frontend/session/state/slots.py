@@ -18,8 +18,8 @@ from frontend.stream.slots import ConsistentPoint, Done, Slot, other_timeline, p
 from journal.event import Verdict
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
     from frontend.offload.tasks import TaskRunner
+    from frontend.services.node_state import Services
     from frontend.session.state.context import SessionContext
     from frontend.stream.slots import Slots
     from frontend.stream.tail import JournalTailer
@@ -38,8 +38,8 @@ class SessionSlots:
         temporary: Names of the slots that are dropped when the session ends.
     """
 
-    def __init__(self, gateway: Gateway, connection: Connection, context: SessionContext, tasks: TaskRunner) -> None:
-        self.gateway = gateway
+    def __init__(self, services: Services, connection: Connection, context: SessionContext, tasks: TaskRunner) -> None:
+        self.services = services
         self.connection = connection
         self.context = context
         self._tasks = tasks
@@ -48,12 +48,12 @@ class SessionSlots:
     @property
     def slots(self) -> Slots:
         """Return the node's slot registry."""
-        return self.gateway.slots
+        return self.services.slots
 
     @property
     def tail(self) -> JournalTailer:
         """Return this node's journal tail reader. Raise 0A000 if the node has none."""
-        tail = self.gateway.backend.stream
+        tail = self.services.backend.stream
         if tail is None:
             raise SqlError("0A000", "change streaming is not available on this node")
         return tail
@@ -73,9 +73,9 @@ class SessionSlots:
 
         Raise 55000 if the LSN lies in history that the restore discarded.
         """
-        translated = self.gateway.backend.timelines.translate(lsn)
+        translated = self.services.backend.timelines.translate(lsn)
         if translated is None:
-            raise other_timeline(lsn, self.gateway.backend.timelines)
+            raise other_timeline(lsn, self.services.backend.timelines)
         return translated
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -144,7 +144,7 @@ class SessionSlots:
         point = point_now(self.tail)
         if start is not None:
             point = point._replace(lsn=start)
-        holder = (self.gateway.backend.node_id, self.process_id) if temporary else (0, 0)
+        holder = (self.services.backend.node_id, self.process_id) if temporary else (0, 0)
         role = self.context.session_role_oid
         slot = Slot(
             name, PLUGIN, point.lsn, role, point.snapshot, *holder, is_temporary=temporary, database=self.database

@@ -27,7 +27,7 @@ def restrict(client: Client) -> None:
 
 def _end_if_old(client: Client, deadline: float) -> None:
     connection, block = client.connection, client.block
-    if client not in clients_of(client.gateway):
+    if client not in clients_of(client.services):
         return
     if transaction.clock() > deadline and connection.idle and not block.state.in_block and block.transaction is None:
         connection.terminate(_fatal(rules.CONNECTION_SECONDS.error()))

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Protocol
 from frontend.sql.executor.state import Sleep
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
     from frontend.offload.tasks import Signal
+    from frontend.services.node_state import Services
     from frontend.session.state.context import SessionContext
     from frontend.session.state.lock_wait import LockWait
 
@@ -36,10 +36,10 @@ class Throttle:
         is_waiting: Whether a statement is being delayed.
     """
 
-    __slots__ = ("_context", "_gateway", "_meter", "_peers", "is_waiting")
+    __slots__ = ("_context", "_services", "_meter", "_peers", "is_waiting")
 
-    def __init__(self, gateway: Gateway, context: SessionContext, peers: Callable[[], Iterable[Peer]]) -> None:
-        self._gateway = gateway
+    def __init__(self, services: Services, context: SessionContext, peers: Callable[[], Iterable[Peer]]) -> None:
+        self._services = services
         self._context = context
         self._meter = context.block.meter
         self._peers = peers
@@ -47,14 +47,14 @@ class Throttle:
 
     def is_due(self) -> bool:
         """Check whether the role is in debt, so that a statement must start in a task, where it can wait."""
-        return self._gateway.usage.delay_seconds(self._meter) > 0
+        return self._services.usage.delay_seconds(self._meter) > 0
 
     def wait(self) -> Generator[Signal, None, None]:
         """Wait until the role is within its budget. A cancel request or statement_timeout ends the wait."""
-        if not self._meter.has_budget or self._gateway.workers.worker_side is not None:
+        if not self._meter.has_budget or self._services.workers.worker_side is not None:
             return
         try:
-            while (seconds := self._gateway.usage.delay_seconds(self._meter)) and not self._delays_others():
+            while (seconds := self._services.usage.delay_seconds(self._meter)) and not self._delays_others():
                 self.is_waiting = True
                 yield Sleep(min(seconds, CHECK_SECONDS))
         finally:
@@ -65,7 +65,7 @@ class Throttle:
 
         The second may be waiting behind the first. A role thus gains nothing by waiting for its own locks.
         """
-        context, advisory = self._context, self._gateway.locks.queues()
+        context, advisory = self._context, self._services.locks.queues()
         transaction, process_id = context.block.transaction, context.connection.startup.process_id
         held = {request.key for request in advisory if request.process_id == process_id}
         waiting = {request.process_id for request in advisory if request.key in held and advisory.blockers(request)}
@@ -74,7 +74,7 @@ class Throttle:
         if not (waiting or is_awaited):
             return False
         if (row_locks is not None and row_locks.is_remote and is_awaited) or any(
-            owner.waiter is not None for owner in self._gateway.region_locks.owners()
+            owner.waiter is not None for owner in self._services.region_locks.owners()
         ):
             return True  # the roles of other nodes' sessions are not known here
         for peer in self._peers():

@@ -39,7 +39,7 @@ from frontend.transaction.transaction import Transaction
 from journal.event import Verdict
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
     from frontend.session.state.block_interfaces import Owner, Restorers
     from frontend.settings.settings import Settings
     from frontend.sql.ddl.draft import DraftMark
@@ -67,22 +67,22 @@ class TransactionBlock:
     """
 
     __slots__ = (
-        "_gateway", "_reader", "_requester", "_settings", "_view", "commit", "constraints", "counts", "draft",
+        "_services", "_reader", "_requester", "_settings", "_view", "commit", "constraints", "counts", "draft",
         "exported", "is_historical", "is_reader_waiting", "is_used", "meter", "modes", "newest", "participants",
         "savepoints", "session", "snapshot_catalog", "state", "statement", "suspended", "temporary", "transaction",
     )  # fmt: skip
 
     def __init__(
-        self, session: Owner, gateway: Gateway, settings: Settings, meter: Meter, requester: Requester
+        self, session: Owner, services: Services, settings: Settings, meter: Meter, requester: Requester
     ) -> None:
         self.session = session
-        self._gateway = gateway
-        self._view = gateway.view
+        self._services = services
+        self._view = services.view
         self._settings = settings
         self._requester = requester
         self.meter = meter
-        self.newest = gateway.view.history.current_catalog(requester.database)
-        self.counts = gateway.sessions.counts_of(requester.database)
+        self.newest = services.view.history.current_catalog(requester.database)
+        self.counts = services.sessions.counts_of(requester.database)
         self.state = IDLE
         self.transaction: Transaction | None = None
         self.snapshot_catalog = self.newest.catalog
@@ -97,17 +97,17 @@ class TransactionBlock:
         constraints = self.constraints = DeferredConstraints(self, restorers)
         self.savepoints: Savepoints = Savepoints(self, settings, modes, constraints, participants)
         self.statement = CurrentStatement(
-            self, gateway, settings, modes, constraints, participants, self.savepoints, restorers
+            self, services, settings, modes, constraints, participants, self.savepoints, restorers
         )
-        self.commit = SessionCommit(self, gateway, settings, modes, participants)
-        self.read_from(gateway.view.store)
+        self.commit = SessionCommit(self, services, settings, modes, participants)
+        self.read_from(services.view.store)
 
     # ── snapshot and schema ──────────────────────────────────────────────────────────────────────────────────────────
 
     def read_from(self, store: Store) -> None:
         """Set the store that future transactions read from."""
         self._reader = Transaction(
-            store, self._view.snapshot, self._gateway.backend.next_transaction_id, read_only=True, meter=self.meter
+            store, self._view.snapshot, self._services.backend.next_transaction_id, read_only=True, meter=self.meter
         )
 
     @property
@@ -165,20 +165,20 @@ class TransactionBlock:
         """Return the current transaction. The first call starts it and takes its snapshot."""
         transaction = self.transaction
         if transaction is None:
-            modes, gateway = self.modes, self._gateway
-            transaction = (StrictTransaction if gateway.options.profile.is_strict else Transaction)(
+            modes, services = self.modes, self._services
+            transaction = (StrictTransaction if services.options.profile.is_strict else Transaction)(
                 self._reader.store,
                 self._view.snapshot,  # recent enough: any read barrier that was needed has already run
-                gateway.backend.next_transaction_id,
+                services.backend.next_transaction_id,
                 serializable=modes.serializable,
                 read_only=modes.read_only,
                 is_read_committed=modes.read_committed,
-                lock_manager=gateway.row_locks
-                if gateway.region.coordinator is None
-                else gateway.region_locks.table_for(self._requester),
-                bytes_max=gateway.options.transaction_bytes_max,
-                overflow=gateway.options.overflow,
-                several_ids=gateway.backend.several_ids,
+                lock_manager=services.row_locks
+                if services.region.coordinator is None
+                else services.region_locks.table_for(self._requester),
+                bytes_max=services.options.transaction_bytes_max,
+                overflow=services.options.overflow,
+                several_ids=services.backend.several_ids,
                 meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
@@ -303,7 +303,7 @@ class TransactionBlock:
             transaction.buffer.writes or transaction.buffer.locks or transaction.assigned_id or transaction.table_locks
         ):
             return None
-        return self._gateway.backend.journal.predict_conflict(
+        return self._services.backend.journal.predict_conflict(
             transaction.assigned_id,
             self.suspended[0][1] if self.suspended else transaction.snapshot,
             transaction.buffer.writes,
@@ -349,19 +349,19 @@ class TransactionBlock:
         self.transaction = PastTransaction(
             self._reader.store,
             snapshot,
-            self._gateway.backend.next_transaction_id,
+            self._services.backend.next_transaction_id,
             read_only=True,  # temporary tables remain writable
-            bytes_max=self._gateway.options.transaction_bytes_max,
-            overflow=self._gateway.options.overflow,
+            bytes_max=self._services.options.transaction_bytes_max,
+            overflow=self._services.options.overflow,
             meter=self.meter,
         )
 
     def current_draft(self) -> CatalogDraft:
         """Return the transaction's catalog draft, which DDL modifies. Create it on first use."""
         if self.draft is None:
-            transaction, gateway = self.current(), self._gateway
+            transaction, services = self.current(), self._services
             self.draft = CatalogDraft(
-                self.snapshot_catalog, transaction, gateway.identifiers, gateway.backend.node_formats
+                self.snapshot_catalog, transaction, services.identifiers, services.backend.node_formats
             )
         return self.draft
 

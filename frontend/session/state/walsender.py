@@ -66,7 +66,7 @@ class WalSender:
         self, session: SessionSlots, settings: Settings, slot: Slot, start: int, options: OutputOptions
     ) -> None:
         self.slot = slot
-        self._gateway = session.gateway
+        self._services = session.services
         self._settings = settings
         self._connection = session.connection
         self._tail = tail = session.tail
@@ -193,7 +193,7 @@ class WalSender:
             await self._can_write.wait()
             await self._catch_up(follower)
             parts = await follower.next(PROGRESS_SECONDS)
-            if self._gateway.view.catalogs is not self._checked_catalogs:
+            if self._services.view.catalogs is not self._checked_catalogs:
                 self._require_login()
             for part in parts:
                 if self._lacks_images(follower, part):
@@ -210,7 +210,7 @@ class WalSender:
 
     async def _catch_up(self, follower: ChangeReader) -> None:
         """Send the backlog from a forked worker, on another core, if the client is far behind."""
-        workers, send = self._gateway.workers, self._connection.send
+        workers, send = self._services.workers, self._connection.send
 
         def encode(part: Part) -> bytes | None:
             return None if self._lacks_images(follower, part) else self._encode(part)
@@ -267,7 +267,7 @@ class WalSender:
             if now - self._progress_at >= PROGRESS_SECONDS:
                 self._progress_at = now
                 self._check_slot()
-            if self._gateway.sessions.draining:
+            if self._services.sessions.draining:
                 self._drains_since = self._drains_since or now
                 if self.is_at_end or now - self._drains_since > DRAIN_SECONDS_MAX:
                     raise messages.admin_shutdown()
@@ -279,7 +279,7 @@ class WalSender:
 
         Unlike an ordinary session, a stream ends with its credential, because it would never have to log in again.
         """
-        self._checked_catalogs = catalogs = self._gateway.view.catalogs
+        self._checked_catalogs = catalogs = self._services.view.catalogs
         role = catalogs.first.objects.get(self._role)
         if not (isinstance(role, Role) and role.login) or self._connection.startup.is_revoked():
             raise credential_revoked()
@@ -312,7 +312,7 @@ class WalSender:
         slot = self._slots.find(name)
         if slot is not None and slot.lost:
             raise lost(slot)
-        if slot is None or (slot.node, slot.pid) != (self._gateway.backend.node_id, self._process):
+        if slot is None or (slot.node, slot.pid) != (self._services.backend.node_id, self._process):
             raise SqlError("57P01", f'replication slot "{name}" is used by another connection now', severity="FATAL")
         if self._has_skipped and self.is_at_end and self.flushed_lsn < self._last_change_lsn <= self.written_lsn:
             # The client has received keepalives past unpublished changes but has not confirmed them. Debezium and

@@ -22,7 +22,7 @@ from journal.remote.channel import Kind
 if TYPE_CHECKING:
     import asyncio
 
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
 
 TEXT_CHARACTERS_MAX = 1024
 """The length of a query text that is sent to another node, like PostgreSQL's track_activity_query_size."""
@@ -44,10 +44,10 @@ _ACTIVITY = Kind[int, NodeActivity]("activity")
 _SIGNAL = Kind[_SignalRequest, int]("signal")
 
 
-def serve_activity(gateway: Gateway) -> None:
+def serve_activity(services: Services) -> None:
     """Answer the requests that `RegionActivity` sends from other nodes of the region."""
-    gateway.region.serve(_ACTIVITY, lambda link, _, reply: reply(_shortened(_node_activity(gateway))))
-    gateway.region.serve(_SIGNAL, lambda link, request, reply: reply(_signal_here(gateway, request)))
+    services.region.serve(_ACTIVITY, lambda link, _, reply: reply(_shortened(_node_activity(services))))
+    services.region.serve(_SIGNAL, lambda link, request, reply: reply(_signal_here(services, request)))
 
 
 class RegionActivity:
@@ -64,21 +64,21 @@ class RegionActivity:
     def nodes(self) -> list[NodeActivity]:
         """Return the activity of this node, and of each other node that answers. Warn about those that do not."""
         client = self._client
-        if client.gateway.region.is_alone:
-            return [_node_activity(client.gateway, client)]
+        if client.services.region.is_alone:
+            return [_node_activity(client.services, client)]
         if self._statement_us != client.context.statement_timestamp:
             self._forget()
             self._others = list(ask_region(client, _ACTIVITY, 0).values())
             self._statement_us = client.context.statement_timestamp
             self._expiry = client.connection.loop.call_later(REUSE_SECONDS, self._forget)
-        return [_node_activity(client.gateway, client), *self._others]
+        return [_node_activity(client.services, client), *self._others]
 
     def signal(self, process_id: int, name: SignalName | None, role: int) -> int | None:
         """Implement `SystemInformation.signal`."""
         client, request = self._client, _SignalRequest(process_id, name, role)
         if name == "cancel" and process_id == client.connection.startup.process_id:
             raise SqlError("57014", "canceling statement due to user request")
-        found = _signal_here(client.gateway, request)
+        found = _signal_here(client.services, request)
         if found == _ANOTHER_NODE:
             self._forget()
             replies = ask_region(client, _SIGNAL, request, is_final=lambda reply: reply != _ANOTHER_NODE)
@@ -91,20 +91,20 @@ class RegionActivity:
         self._others, self._statement_us, self._expiry = [], 0, None
 
 
-def _signal_here(gateway: Gateway, request: _SignalRequest) -> int:
+def _signal_here(services: Services, request: _SignalRequest) -> int:
     process_id = request.process_id
-    client = next((each for each in clients_of(gateway) if each.connection.startup.process_id == process_id), None)
-    stream = gateway.sessions.http_streams.get(process_id)
+    client = next((each for each in clients_of(services) if each.connection.startup.process_id == process_id), None)
+    stream = services.sessions.http_streams.get(process_id)
     if client is not None:
         role = client.login.role
     elif stream is not None:
         role = stream.reader.role
     else:
-        return NO_SESSION if process_id >> NODE_SHIFT == gateway.backend.node_id else _ANOTHER_NODE
+        return NO_SESSION if process_id >> NODE_SHIFT == services.backend.node_id else _ANOTHER_NODE
     if request.name is not None:
         if role != request.role:
             return NO_SESSION  # the process ID was reused after the privilege check
-        target = gateway.sessions.http_streams[process_id] if client is None else client.connection
+        target = services.sessions.http_streams[process_id] if client is None else client.connection
         if request.name == "cancel":
             target.cancel()
         else:
@@ -112,11 +112,11 @@ def _signal_here(gateway: Gateway, request: _SignalRequest) -> int:
     return role
 
 
-def _node_activity(gateway: Gateway, asking: Client | None = None) -> NodeActivity:
-    rows = {client: session_row(client, is_asking=client is asking) for client in clients_of(gateway)}
+def _node_activity(services: Services, asking: Client | None = None) -> NodeActivity:
+    rows = {client: session_row(client, is_asking=client is asking) for client in clients_of(services)}
     senders = [_sender_row(client, row) for client, row in rows.items() if row.is_sender]
-    streams = [stream.row() for stream in gateway.sessions.http_streams.values()]
-    return NodeActivity(gateway.backend.node_id, gateway.region.name, list(rows.values()), senders, streams)
+    streams = [stream.row() for stream in services.sessions.http_streams.values()]
+    return NodeActivity(services.backend.node_id, services.region.name, list(rows.values()), senders, streams)
 
 
 def _shortened(node: NodeActivity) -> NodeActivity:

@@ -40,7 +40,7 @@ from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
 from frontend.sql.compiler.triggers import NO_ACTION
-from frontend.sql.ddl.index_jobs import dsql_identifier
+from frontend.sql.ddl.table_parts.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan
 from frontend.stream.undo import undo_statements
@@ -110,7 +110,7 @@ class SessionInformation:
         A transaction that is open on this node and has not been proposed is in progress. For any other, including one
         whose COMMIT is pending on this node, the lookup itself forces a final outcome.
         """
-        gateway = self._client.gateway
+        services = self._client.services
         if txid <= 0:
             return "unknown"  # not a valid transaction ID
         own = self._client.block.transaction
@@ -119,12 +119,12 @@ class SessionInformation:
         if (worker_side := self._client.replies.worker_side) is not None:
             answer: str = worker_side.ask("wait", "transaction_status", txid)
             return answer
-        for session in gateway.sessions.open:
+        for session in services.sessions.open:
             transaction = session.block.transaction
             if transaction is not None and transaction.assigned_id == txid and not transaction.proposed:
                 return "in progress"
         answers: list[str] = []
-        gateway.backend.journal.resolve(txid, answers.append)
+        services.backend.journal.resolve(txid, answers.append)
         waited = 0.0
         while not answers:
             if waited > STATUS_SECONDS_MAX:
@@ -140,7 +140,7 @@ class SessionInformation:
             return control
         log = self._written_log()
         return JournalControlData(
-            self._client.gateway.options.system_identifier,
+            self._client.services.options.system_identifier,
             log.lsn,
             log.commit_ts + UNIX_EPOCH_MICROSECONDS,
             log.timelines.number,
@@ -158,14 +158,14 @@ class SessionInformation:
         if (worker_side := self._client.replies.worker_side) is not None:
             oldest: int | None = worker_side.ask("system", "oldest_readable_time")
             return oldest
-        gateway = self._client.gateway
-        if not gateway.view.frontier.position:
+        services = self._client.services
+        if not services.view.frontier.position:
             return None
-        return max(gateway.view.horizon, gateway.backend.history.commit_ts(1) or 0) + UNIX_EPOCH_MICROSECONDS
+        return max(services.view.horizon, services.backend.history.commit_ts(1) or 0) + UNIX_EPOCH_MICROSECONDS
 
     def commit_ts(self, position: int) -> int | None:
         """Return `History.commit_ts` for a forked worker."""
-        return self._client.gateway.backend.history.commit_ts(position)
+        return self._client.services.backend.history.commit_ts(position)
 
     def changes(
         self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
@@ -197,7 +197,7 @@ class SessionInformation:
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Return the rows of sys.conflicts, in batches."""
         return conflict_rows(
-            list(self._client.gateway.committer.conflicts.latest), self._client.context, self.author_of
+            list(self._client.services.committer.conflicts.latest), self._client.context, self.author_of
         )
 
     def author_of(self, txid: int, after: int, through: int) -> Generator[float, None, Provenance | None]:
@@ -248,7 +248,7 @@ class SessionInformation:
             answer = worker_side.ask("wait", "ask_columns", request)
             self._client.meter.seconds += answer.cpu_seconds  # for EXPLAIN; the node has charged its own meter
             return answer
-        return (yield from self._client.gateway.columns.serve(request, self._client.tasks))
+        return (yield from self._client.services.columns.serve(request, self._client.tasks))
 
     @_in_node
     def end_lsn(self) -> Generator[float, None, int]:
@@ -292,10 +292,10 @@ class SessionInformation:
     def _commit_message(self, prefix: str, content: bytes, done: Done) -> None:
         """Commit a message in a separate transaction."""
         client = self._client
-        gateway = client.gateway
-        transaction = Transaction(gateway.view.store, gateway.view.snapshot, gateway.backend.next_transaction_id)
+        services = client.services
+        transaction = Transaction(services.view.store, services.view.snapshot, services.backend.next_transaction_id)
         emit_message(transaction, self._message(prefix, content))
-        gateway.committer.propose(
+        services.committer.propose(
             transaction,
             *client.block.commit.metadata(),
             lambda verdict: done(verdict if verdict.committed else refusal(verdict)),
@@ -327,23 +327,23 @@ class SessionInformation:
 
     def notifications_used(self) -> float:
         """Return the usage of the fullest notification queue on this node, from 0 to 1."""
-        return self._client.gateway.notifications.used
+        return self._client.services.notifications.used
 
     def database_activity(self, database: int) -> DatabaseActivity:
         """Return the activity counters of the database with this OID (pg_stat_database)."""
-        gateway = self._client.gateway
-        catalog = gateway.view.catalogs.of(database)
+        services = self._client.services
+        catalog = services.view.catalogs.of(database)
         if catalog is None:
             return DatabaseActivity()
-        counts = gateway.sessions.counts_of(database)
+        counts = services.sessions.counts_of(database)
         return DatabaseActivity(
             counts.committed,
             counts.rolled_back,
             counts.sessions,
-            gateway.row_locks.deadlocks[database],
+            services.row_locks.deadlocks[database],
             counts.temporary_files,
             counts.temporary_bytes,
-            *gateway.view.sizes.row_writes_in(catalog),
+            *services.view.sizes.row_writes_in(catalog),
         )
 
     def locks(self) -> list[LockRow]:
@@ -416,17 +416,17 @@ class SessionInformation:
 
     def access_rules(self) -> Iterator[AccessRuleRow]:
         """Return the rows of pg_hba_file_rules from the current contents of the file."""
-        gateway = self._client.gateway
-        return rule_rows(gateway.options.facts["hba_file"], gateway.options.access_rules())
+        services = self._client.services
+        return rule_rows(services.options.facts["hba_file"], services.options.access_rules())
 
     def name_mappings(self) -> Iterator[NameMappingRow]:
         """Return the rows of pg_ident_file_mappings from the current contents of the file."""
-        gateway = self._client.gateway
-        return mapping_rows(gateway.options.facts["ident_file"], gateway.options.name_mappings())
+        services = self._client.services
+        return mapping_rows(services.options.facts["ident_file"], services.options.name_mappings())
 
     def activity(self) -> list[NodeActivity]:
         """Return the clients of each node of the region."""
-        if (worker_side := self._client.replies.worker_side) is not None and not self._client.gateway.region.is_alone:
+        if (worker_side := self._client.replies.worker_side) is not None and not self._client.services.region.is_alone:
             nodes: list[NodeActivity] = worker_side.ask("system", "activity")
             return nodes
         return self._activity.nodes()
@@ -437,11 +437,11 @@ class SessionInformation:
 
     def nodes_in(self, database: int) -> set[int]:
         """Return the IDs of the nodes that have recently reported sessions in the database with this OID."""
-        return self._client.gateway.presence.nodes_in(database)
+        return self._client.services.presence.nodes_in(database)
 
     def jobs(self) -> Iterator[JobRow]:
         """Yield the jobs of all databases."""
-        for job, commit_ts in self._client.gateway.index_builds.jobs():
+        for job, commit_ts in self._client.services.index_builds.jobs():
             details = ": ".join(filter(None, (job.message, job.detail)))
             yield JobRow(
                 job.job_id, job.status, details, job.command, job.role, job.process_id, job.database, job.table,
@@ -455,7 +455,7 @@ class SessionInformation:
         if (worker_side := self._client.replies.worker_side) is not None:
             worker_side.ask("wait", "wait_for_job", job_id)
             return
-        jobs = self._client.gateway.index_builds.jobs
+        jobs = self._client.services.index_builds.jobs
         yield from concurrent_index.wait_for(
             self._client, lambda: next((job for job, _ in jobs() if job.job_id == job_id), None)
         )
@@ -475,7 +475,7 @@ class SessionInformation:
     @_in_node
     def fetch_ranges(self) -> Generator[float, None, Overview]:
         """Implement `ranges` in the node's main process, yielding seconds to wait."""
-        fetching = asyncio.ensure_future(self._client.gateway.backend.fetch_ranges())
+        fetching = asyncio.ensure_future(self._client.services.backend.fetch_ranges())
         while not fetching.done():
             yield STATUS_WAIT_SECONDS
         overview = fetching.result()
@@ -516,10 +516,10 @@ class SessionInformation:
         return list(self._slot_rows())
 
     def _slot_rows(self) -> Iterator[SlotRow]:
-        gateway = self._client.gateway
-        slots, retention, now_us = gateway.slots, gateway.slot_retention, time.time_ns() // 1000
+        services = self._client.services
+        slots, retention, now_us = services.slots, services.slot_retention, time.time_ns() // 1000
         streaming = {
-            client.sender.slot.name: client.sender for client in clients_of(gateway) if client.sender is not None
+            client.sender.slot.name: client.sender for client in clients_of(services) if client.sender is not None
         }
         if retention is not None and slots.all():
             self._current_log()
@@ -580,7 +580,7 @@ class SessionInformation:
 
     def started_us(self) -> int:
         """Return the node's start time in microseconds since 2000-01-01 UTC."""
-        return self._client.gateway.started_us + UNIX_EPOCH_MICROSECONDS
+        return self._client.services.started_us + UNIX_EPOCH_MICROSECONDS
 
     def session_id(self) -> str:
         """Return the session's identifier. The process id includes the node id, and may be reused later."""
@@ -599,31 +599,31 @@ class SessionInformation:
 
     def row_count(self, table: Table) -> float:
         """Return the table's row count at the last ANALYZE, or -1 if it has never been analyzed."""
-        counted = self._client.gateway.statistics.analyzed_rows(table)
+        counted = self._client.services.statistics.analyzed_rows(table)
         return -1.0 if counted is None else float(counted)
 
     def statements(self) -> Iterator[StatementRow]:
         """Return the rows of pg_stat_statements."""
-        gateway = self._client.gateway
-        return gateway.statement_statistics.rows(is_multi_region=gateway.usage.is_multi_region())
+        services = self._client.services
+        return services.statement_statistics.rows(is_multi_region=services.usage.is_multi_region())
 
     def usage(self) -> Iterator[UsageHour]:
         """Return the usage of all nodes, hour by hour."""
-        return self._client.gateway.usage.hours()
+        return self._client.services.usage.hours()
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
         """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
         if (worker_side := self._client.replies.worker_side) is not None:
             worker_side.ask("system", "reset_statements", role, database, number)
-        self._client.gateway.statement_statistics.reset(role, database, number)
+        self._client.services.statement_statistics.reset(role, database, number)
 
     def table_activity(self, table: Table) -> TableActivity:
         """Return the table's row activity counters."""
-        return self._client.gateway.statistics.activity(table)
+        return self._client.services.statistics.activity(table)
 
     def column_values(self, table: Table) -> Iterator[ColumnValues]:
         """Yield the planner's statistics for each analyzed column of the table (pg_stats)."""
-        analysis = self._client.gateway.statistics.analysis(table)
+        analysis = self._client.services.statistics.analysis(table)
         for number, column in sorted(analysis.columns.items()) if analysis is not None else ():
             if number > len(table.columns) or table.columns[number - 1].dropped:
                 continue
@@ -643,12 +643,12 @@ class SessionInformation:
     def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Sizes]:
         """Start measuring the logical sizes of `table` and its indexes, or of all permanent tables and indexes."""
         if table is not None and table.storage >= keys.FIRST_TEMPORARY_STORAGE_ID:
-            return known(self._client.gateway.temporary.sizes(table.storage))
+            return known(self._client.services.temporary.sizes(table.storage))
         return self._client.view.sizes.measure_sizes()
 
     def estimate_bytes(self, table: Table) -> int:
         """Estimate the logical size of a table's rows, without any read."""
-        return self._client.gateway.temporary.estimate_bytes(table.storage)
+        return self._client.services.temporary.estimate_bytes(table.storage)
 
     def database_catalog(self, database: int) -> Catalog | None:
         """Return the newest catalog of the database with this OID, or None if it has been dropped."""
@@ -661,11 +661,11 @@ class SessionInformation:
                 position: tuple[int, bool] = worker_side.ask("system", "sequence_position", sequence)
                 return position
             return self._client.context.sequences.state(sequence).position[:2]
-        return self._client.gateway.sequences.position(sequence)[:2]
+        return self._client.services.sequences.position(sequence)[:2]
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
         """Return the last value that any session may have received, or None if the sequence is unused."""
         if is_temporary(sequence.oid) or self._client.block.modes.is_rollback_only:
             last, is_called = self.sequence_position(sequence)
             return last if is_called else None
-        return self._client.gateway.sequences.last_value(sequence)
+        return self._client.services.sequences.last_value(sequence)

@@ -1,7 +1,7 @@
 """pg_locks and pg_blocking_pids(): the cluster's advisory locks, and the locks of the region's transactions.
 
 Each node reports the relation locks that its own sessions hold, and the waits in its own lock table. The lock manager's
-table has the waits of the other nodes' sessions too (`frontend.gateway.region_locks`).
+table has the waits of the other nodes' sessions too (`frontend.services.locks.region_locks`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from frontend.transaction.locks import UPDATE, LockOwner
 from journal.remote.channel import Kind
 
 if TYPE_CHECKING:
-    from frontend.gateway.node_state import Gateway
+    from frontend.services.node_state import Services
 
 _WRITES, _DEFINES = "RowExclusiveLock", "AccessExclusiveLock"
 _OID_MAX = _XID_MASK = 0xFFFFFFFF
@@ -33,64 +33,64 @@ class _Session(NamedTuple):
     waits_since_us: int
 
 
-def serve_lock_views(gateway: Gateway) -> None:
+def serve_lock_views(services: Services) -> None:
     """Answer the requests that `lock_rows` and `blocking` send from other nodes of the region."""
-    gateway.region.serve(_LOCK_ROWS, lambda link, _, reply: reply(list(_node_rows(gateway))))
-    gateway.region.serve(_BLOCKING, lambda link, process_id, reply: reply(_node_blocking(gateway, process_id)))
+    services.region.serve(_LOCK_ROWS, lambda link, _, reply: reply(list(_node_rows(services))))
+    services.region.serve(_BLOCKING, lambda link, process_id, reply: reply(_node_blocking(services, process_id)))
 
 
 def lock_rows(client: Client) -> list[LockRow]:
     """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
     others = ask_region(client, _LOCK_ROWS, 0)
-    gateway = client.gateway
-    return [*advisory_rows(gateway.locks), *_node_rows(gateway), *[row for rows in others.values() for row in rows]]
+    services = client.services
+    return [*advisory_rows(services.locks), *_node_rows(services), *[row for rows in others.values() for row in rows]]
 
 
 def blocking(client: Client, process_id: int) -> list[int]:
     """Return the sorted process IDs of the sessions that block the given one."""
     others = ask_region(client, _BLOCKING, process_id)
-    queues = client.gateway.locks.queues()
+    queues = client.services.locks.queues()
     waiting = [ticket for ticket in queues if ticket.process_id == process_id]
     found = {other.process_id for ticket in waiting for other in queues.blockers(ticket)}
-    return sorted(found.union(_node_blocking(client.gateway, process_id), *others.values()))
+    return sorted(found.union(_node_blocking(client.services, process_id), *others.values()))
 
 
-def row_lock_waits(gateway: Gateway, process_id: int | None = None) -> dict[int, list[int]]:
+def row_lock_waits(services: Services, process_id: int | None = None) -> dict[int, list[int]]:
     """Map the process ID of each session that waits in this node's lock table to those that it waits for.
 
     Args:
         process_id: Include only this session, if it waits.
     """
-    sessions = _sessions(gateway)
+    sessions = _sessions(services)
     return {
         session.process_id: [
-            sessions[other].process_id for other in gateway.row_locks.ahead_of(owner.waiter) if other in sessions
+            sessions[other].process_id for other in services.row_locks.ahead_of(owner.waiter) if other in sessions
         ]
         for owner, session in sessions.items()
         if owner.waiter is not None and process_id in (None, session.process_id)
     }
 
 
-def _node_blocking(gateway: Gateway, process_id: int) -> list[int]:
-    return row_lock_waits(gateway, process_id).get(process_id, [])
+def _node_blocking(services: Services, process_id: int) -> list[int]:
+    return row_lock_waits(services, process_id).get(process_id, [])
 
 
-def _sessions(gateway: Gateway) -> dict[LockOwner, _Session]:
+def _sessions(services: Services) -> dict[LockOwner, _Session]:
     found: dict[LockOwner, _Session] = {
         owner: _Session(owner.process_id, owner.database, owner.waits_since_us)
-        for owner in gateway.region_locks.owners()
+        for owner in services.region_locks.owners()
         if owner.process_id
     }
-    for client in clients_of(gateway):
+    for client in clients_of(services):
         if client.block.transaction is not None:
             process_id = client.connection.startup.process_id
             found[client.block.transaction] = _Session(process_id, client.login.database, client.lock_wait.since_us)
     return found
 
 
-def _node_rows(gateway: Gateway) -> Iterator[LockRow]:
-    sessions = _sessions(gateway)
-    for client in clients_of(gateway):
+def _node_rows(services: Services) -> Iterator[LockRow]:
+    sessions = _sessions(services)
+    for client in clients_of(services):
         transaction = client.block.transaction
         if transaction is None or transaction.lock_manager is None:
             continue
@@ -107,7 +107,7 @@ def _node_rows(gateway: Gateway) -> Iterator[LockRow]:
         if isinstance(waiter.key, int):
             yield _relation(waiter.key, session, _DEFINES if waiter.strength == UPDATE else _WRITES, is_granted=False)
             continue
-        for holder in gateway.row_locks.blockers(waiter.key, owner, waiter.strength):
+        for holder in services.row_locks.blockers(waiter.key, owner, waiter.strength):
             if holder in sessions:
                 waited_for[holder] = None
                 yield _transaction(holder, session, is_granted=False)

@@ -1,7 +1,7 @@
 """The session side of PostgreSQL's replication slot functions.
 
-Their SQL definitions are in `frontend.sql.functions.replication_slots`. A forked worker forwards these calls to the
-session in the node, because they affect shared state.
+Their SQL definitions are in `frontend.sql.functions.system.replication_slots`. A forked worker forwards these calls to
+the session in the node, because they affect shared state.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class SlotFunctions:
 
     @property
     def _slots(self) -> Slots:
-        return self._client.gateway.slots
+        return self._client.services.slots
 
     def _awaited(self, work: Coroutine[Any, Any, Result]) -> Steps[Result]:
         """Run a coroutine from a statement's generator, and return its result."""

@@ -102,7 +102,7 @@ def _create(
     replaces = key in transaction.writes  # this transaction has dropped a webhook of the same name
     if not replaces:
         written = transaction.buffer.written_keys(slot_key(""), keys.successor(slot_key("")))
-        client.gateway.slots.require_new(name, sum(_is_created_by(transaction, each) for each in written))
+        client.services.slots.require_new(name, sum(_is_created_by(transaction, each) for each in written))
     slot = Slot(
         name,
         PLUGIN,
@@ -164,7 +164,7 @@ def _require_tables(client: Client, names: Iterable[TableName]) -> None:
 
 def _require(client: Client, transaction: Transaction, name: str) -> Slot:
     value = transaction.get(slot_key(name))
-    if value is None or (slot := decode_slot(value, client.gateway.backend.timelines)).plugin != PLUGIN:
+    if value is None or (slot := decode_slot(value, client.services.backend.timelines)).plugin != PLUGIN:
         raise SqlError("42704", f'webhook "{name}" does not exist')
     return slot
 
@@ -206,7 +206,7 @@ def failure_rows(client: Client) -> FailureRows:
 
 
 def _webhooks(client: Client) -> list[Slot]:
-    slots = [decode_slot(value, client.gateway.backend.timelines) for value in _values(_reader(client), slot_key(""))]
+    slots = [decode_slot(value, client.services.backend.timelines) for value in _values(_reader(client), slot_key(""))]
     return [slot for slot in slots if slot.plugin == PLUGIN]
 
 

@@ -31,8 +31,8 @@ from frontend.evaluation.large_values import SMALL_BYTES_MAX, Cost, guarded, val
 from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.executor import array_assignment, values
-from frontend.sql.functions.json_assignment import assign_member
-from frontend.sql.functions.json_construction import BUILDERS
+from frontend.sql.functions.json.json_assignment import assign_member
+from frontend.sql.functions.json.json_construction import BUILDERS
 from frontend.sql.functions.record_columns import checked_field
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash

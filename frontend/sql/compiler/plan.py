@@ -34,7 +34,7 @@ from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.executor import operators, values
 from frontend.sql.executor.instrumentation import Instrument
 from frontend.sql.executor.state import Batch, ExecutionState
-from frontend.sql.functions.aggregates import accumulated_arrays
+from frontend.sql.functions.aggregation.aggregates import accumulated_arrays
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable, is_plain_equality
 from frontend.sql.plan.physical import AccessPath, ColumnarScan, HashJoin, HashLookup, NestedLoop, OneTimeFilter

@@ -21,7 +21,7 @@ from frontend.sql.executor import windows
 from frontend.sql.executor.sorting import SortOrder, spill_sorted
 from frontend.sql.executor.spilling import spill_rows
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
-from frontend.sql.functions.window_ranges import backward, forward
+from frontend.sql.functions.aggregation.window_ranges import backward, forward
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids

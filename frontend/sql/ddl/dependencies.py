@@ -30,8 +30,9 @@ from frontend.evaluation.context import plain_context
 from frontend.sql.binder.definitions import attributes_of
 from frontend.sql.binder.references import known_references
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import constraints, names, partition_keys
-from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl import names
+from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.table_parts import constraints, partition_keys
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
@@ -315,7 +316,7 @@ class Removal:
                 yield DropTarget("member", item.oid)
 
     def _expression_columns(self, table: Table, index: Index) -> set[int]:
-        from frontend.sql.ddl import expressions
+        from frontend.sql.ddl.stored import expressions
 
         texts = [part.expression for part in index.key if part.expression is not None]
         if index.predicate is not None:
@@ -399,7 +400,7 @@ class Removal:
                                 yield DropTarget("constraint", oid, constraint.oid)
                     for column in table.columns:
                         if column.generated and column.number != item.part and not column.dropped:
-                            from frontend.sql.ddl import expressions
+                            from frontend.sql.ddl.stored import expressions
 
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):

@@ -150,7 +150,7 @@ class View(Protocol):
 
 
 class Node(Protocol):
-    """The parts of the gateway that the allocator uses."""
+    """The parts of the backend that the allocator uses."""
 
     @property
     def view(self) -> View: ...
@@ -500,7 +500,7 @@ class SequenceAllocator:
     """The sequence states of one node, shared by its sessions.
 
     Args:
-        node: The gateway.
+        node: The backend.
         clock: A monotonic clock, in seconds.
     """
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from xml.etree import ElementTree
 
 from frontend.errors import SqlError
-from frontend.sql.ddl.utility_options import boolean_option
+from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.transaction import dpu
 
 if TYPE_CHECKING:

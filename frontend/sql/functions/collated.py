@@ -27,15 +27,16 @@ from frontend.builtin.registry import (
 )
 from frontend.errors import SqlError
 from frontend.sql.functions import comparison_operators, hashing
-from frontend.sql.functions.aggregates import KeyedExtreme
-from frontend.sql.functions.regular_expressions import Flags
+from frontend.sql.functions.aggregation.aggregates import KeyedExtreme
+from frontend.sql.functions.text.regular_expressions import Flags
 from frontend.types.arrays import flatten
 from frontend.types.character_types import CharacterType, character_type
 from frontend.types.collators import INDETERMINATE, Collator
 
 # The functions of these modules are looked up below.
 for _module in (
-    "arrays", "citext", "json_paths", "ltree", "mathematics", "ordered_aggregates", "pattern_matching", "strings",
+    "aggregation.ordered_aggregates", "extensions.citext", "extensions.ltree", "json.json_paths",
+    "numeric.mathematics", "other_types.arrays", "text.pattern_matching", "text.strings",
 ):  # fmt: skip
     import_module(f"frontend.sql.functions.{_module}")
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from frontend.builtin.registry import SCALARS, scalar
 from frontend.errors import SqlError
-from frontend.sql.functions.numbers import numeric_to_float4, numeric_to_float8
+from frontend.sql.functions.numeric.numbers import numeric_to_float4, numeric_to_float8
 from frontend.types.characters import (
     bpchar_typmod,
     char_from_byte,

@@ -8,8 +8,8 @@ from decimal import Decimal
 from frontend.builtin.registry import set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.sql.functions.datetime_arithmetic import timestamp_plus_interval, timestamptz_plus_interval_in
-from frontend.sql.functions.numeric_division import add_exactly
+from frontend.sql.functions.dates.datetime_arithmetic import timestamp_plus_interval, timestamptz_plus_interval_in
+from frontend.sql.functions.numeric.numeric_division import add_exactly
 from frontend.types.datetime import Interval, context_zone
 from frontend.types.interval import interval_key
 from frontend.types.zones import zone_by_name

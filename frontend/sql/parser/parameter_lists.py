@@ -4,8 +4,8 @@
     … WHERE a IN ($1) LIMIT $2                                             the template, in which $1 is an array
 
 The template is planned like a statement with a list of literals (`fingerprint`). The client still sees its own
-parameters, so their types and values are converted on the way (`frontend.gateway.parameter_lists`). A list qualifies if
-its parameters are consecutive, occur nowhere else, and all have the same cast or none.
+parameters, so their types and values are converted on the way (`frontend.services.plans.parameter_lists`). A list
+qualifies if its parameters are consecutive, occur nowhere else, and all have the same cast or none.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Where the results of automatic ANALYZE are kept, so that they survive a restart and serve every node.
 
     analysis ──keep──▶ a file for each table ──▶ this node, also after a restart
-                  └──▶ journal (clusters only, see `frontend.gateway.auto_analyze`) ──▶ all nodes
+                  └──▶ journal (clusters only, see `frontend.services.jobs.auto_analyze`) ──▶ all nodes
 
 The files keep statistics out of a single node's journal, whose positions then depend only on what clients do. In the
-journal, the keys are in the storage id of `frontend.gateway.database_usage`, which all releases leave out of change
+journal, the keys are in the storage id of `frontend.services.database_usage`, which all releases leave out of change
 streams and sys.journal. Both are named by the table's storage id, so TRUNCATE and rewrites leave them behind.
 """
 

@@ -8,7 +8,7 @@ Where such a value matters, the planner records a probe and continues with a def
 An outcome is coarse, such as a selectivity rounded to a power of four or the truth of `$1 IS NULL`. A few plans
 therefore serve all values, and a plan depends only on the outcomes, not on which values were seen first. A plan may
 rely on an outcome for correctness, because it runs only when the probe gives that outcome again
-(`frontend.gateway.plan_variants`).
+(`frontend.services.plans.plan_variants`).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Rows are counted as they are written (`storage.mvcc.row_counts`). Value distributions come from samples. ANALYZE stores
 its results as ordinary rows in a reserved statistics relation, so they are replicated through the journal. In addition,
-one node samples a table after many changes (`frontend.gateway.auto_analyze`). The newer result is used.
+one node samples a table after many changes (`frontend.services.jobs.auto_analyze`). The newer result is used.
 
 Cached plans suit the table sizes that they were made for. `version` changes when a table has grown or shrunk
 severalfold or its value distribution has changed. Each plan is then rebuilt on its next use.

@@ -13,7 +13,7 @@ from frontend.evaluation.large_values import check_element_count
 from frontend.settings.settings import parse_boolean
 from frontend.sql.binder.types import Types
 from frontend.sql.executor.array_assignment import assign_element
-from frontend.sql.functions.arrays import array_append, array_cat
+from frontend.sql.functions.other_types.arrays import array_append, array_cat
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree

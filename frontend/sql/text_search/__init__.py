@@ -4,5 +4,5 @@
                                                        └─▶ tsquery ──┴─ ranking, headlines
 
 `objects.py` has the configurations and dictionaries, and `analysis.py` applies them. The two types are in
-`frontend/types`, and the SQL functions in `frontend/sql/functions/text_search.py`.
+`frontend/types`, and the SQL functions in `frontend/sql/functions/text/text_search.py`.
 """

@@ -17,8 +17,8 @@ import psycopg
 import pytest
 
 from deploy.data.verify import verify_directory
-from frontend.sql.ddl import integrity
-from frontend.sql.ddl.integrity import check_integrity
+from frontend.sql.ddl.maintenance import integrity
+from frontend.sql.ddl.maintenance.integrity import check_integrity
 from journal.errors import CorruptData
 from journal.event import NO_PROVENANCE, Event, Write, WriteKind
 from loadtest.target import foreign_environment

@@ -105,7 +105,7 @@ def test_latencies_are_measured(node: Node) -> None:
         for number in range(20):
             client.execute("insert into t values (%s)", (number,))
         client.execute("select * from t")
-        assert node.gateway is not None
+        assert node.services is not None
         loop = node.replica.lifetime.loop
         loop.call_soon_threadsafe(time.sleep, 1.1)
         client.execute("insert into t values (20)")
@@ -166,7 +166,7 @@ def test_no_secret_of_a_target_is_written_down(tmp_path: Path) -> None:
 
 def test_a_witness_shows_members_and_no_clients() -> None:
     witness: Any = SimpleNamespace(
-        gateway=None,
+        services=None,
         journal=SimpleNamespace(view=None, placer=None, lag_seconds=None, range_views=None),
         retention=None,
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),

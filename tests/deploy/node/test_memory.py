@@ -21,8 +21,8 @@ import pytest
 
 from deploy.config import Config, ConfigError
 from deploy.node.memory import MEMORY_BYTES_MIN, SHARES, with_memory_shares
-from frontend.gateway.committer import Committer
-from frontend.gateway.plan_cache import BoundedCache
+from frontend.services.committer import Committer
+from frontend.services.plans.plan_cache import BoundedCache
 from frontend.session.protocol.memory_pressure import end_largest
 from journal.system import host_memory_bytes
 from tests.deploy.data.test_retention import connect, running
@@ -133,7 +133,7 @@ def test_a_session_that_has_sent_commit_is_left_alone(tmp_path: Path, monkeypatc
 
     def propose_under_pressure(committer: Committer, *arguments: Any) -> None:
         propose(committer, *arguments)
-        assert end_largest(node.gateway, 1 << 40, {}) == 0
+        assert end_largest(node.services, 1 << 40, {}) == 0
 
     with running(tmp_path) as node, connect(node) as client:
         # A COMMIT whose text has been parsed before runs without a task.

@@ -19,7 +19,7 @@ from frontend.builtin.registry import AGGREGATES, COLLATED, SCALARS, SET_RETURNI
 from frontend.errors import SqlError
 from frontend.evaluation import costs, large_values
 from frontend.sql import functions
-from frontend.sql.functions import strings
+from frontend.sql.functions.text import strings
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from tests.frontend.sql.functions.comparison import CONTEXT, Argument, ours

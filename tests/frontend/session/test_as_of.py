@@ -700,9 +700,9 @@ class FakeAsOfContext(FakeContext):
         history = SimpleNamespace(commit_ts=lambda position: commit_ts, closed_us=lambda: next(answers, 0))
         view = SimpleNamespace(snapshot=1000, horizon=300, frontier=SimpleNamespace(position=7))
         view.store = SimpleNamespace(is_remote=False)
-        self.gateway = SimpleNamespace(view=view, backend=SimpleNamespace(history=history, reads=LocalReads()))
-        self.gateway.options = SimpleNamespace(profile=PROFILES["postgres"])
-        self.gateway.workers = SimpleNamespace(worker_side=None)
+        self.services = SimpleNamespace(view=view, backend=SimpleNamespace(history=history, reads=LocalReads()))
+        self.services.options = SimpleNamespace(profile=PROFILES["postgres"])
+        self.services.workers = SimpleNamespace(worker_side=None)
 
     def read(self, kind: Literal["time", "position"], value: int) -> list[object]:
         clause = ast.AsOf(kind, ast.Parameter(1))
@@ -736,7 +736,7 @@ class LaggingReads:
         self._old_rows = past
         self._reached = reached
         self._error = error
-        past.gateway.backend.reads = self
+        past.services.backend.reads = self
 
     def barrier(self, done: BarrierDone) -> None:
         self.asked += 1
@@ -748,7 +748,7 @@ class LaggingReads:
             as_of.begin(cast("SessionContext", self._old_rows), clause, {1: position}, {1: INT8}), 1
         ):
             if waited == 2:
-                self._old_rows.gateway.view.frontier.position = self._reached
+                self._old_rows.services.view.frontier.position = self._reached
                 self._done(self._error)
 
 

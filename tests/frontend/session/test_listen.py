@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from frontend.errors import SqlError
-from frontend.gateway.notifications import Notification, Notifications
+from frontend.services.notifications import Notification, Notifications
 from frontend.session.state import listen
 from frontend.session.state.block_state import IDLE
 from frontend.session.state.listen import SessionInbox

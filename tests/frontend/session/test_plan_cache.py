@@ -132,8 +132,8 @@ def test_in_lists_of_parameters_share_a_plan(
 ) -> None:
     counted = Mock(wraps=statements.tokenize)
     monkeypatch.setattr(statements, "tokenize", counted)
-    assert node.node.gateway is not None
-    plans = node.node.gateway.planner.prepared_plans
+    assert node.node.services is not None
+    plans = node.node.services.planner.prepared_plans
     plans.clear()
     for count in (8, 9, 9, 500):
         counted.reset_mock()
@@ -153,8 +153,8 @@ def test_in_lists_of_parameters_share_a_plan(
     ],
 )
 def test_in_lists_with_signs_or_casts_share_a_plan(node: TracedNode, column: str, items: list[str]) -> None:
-    assert node.node.gateway is not None
-    plans = node.node.gateway.planner.plans
+    assert node.node.services is not None
+    plans = node.node.services.planner.plans
     plans.clear()
     for count in (8, 9, 200):
         listed = ", ".join((items * 200)[-count:])

@@ -38,7 +38,7 @@ def segment(name: str) -> bytes:
 class Client:
     def __init__(self, node: Node) -> None:
         assert node.listener is not None
-        assert node.gateway is not None
+        assert node.services is not None
         self.transport = Transport()
         self.barriers = Barriers()
         self.barriers.waits = False
@@ -53,10 +53,10 @@ class Client:
             lambda _: None,
             WriteBatcher(asyncio.get_running_loop()),
         )
-        self.connection.start(partial(open_session, node.gateway), b"")
+        self.connection.start(partial(open_session, node.services), b"")
         session = self.connection.session
         assert session is not None
-        node.gateway.backend = replace(node.gateway.backend, reads=self.barriers)
+        node.services.backend = replace(node.services.backend, reads=self.barriers)
         session.reads = self.connection._reads = self.barriers
 
     async def send(self, data: bytes, awaited: int = 0) -> str:

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
-from frontend.gateway.plan_cache import SKIPS_MAX, TRIES, PlannedStatement
+from frontend.services.plans.plan_cache import SKIPS_MAX, TRIES, PlannedStatement
 from frontend.session.protocol.fast_path import PreparedBatch
 from frontend.session.state.runner import Runner, TimeSliceExceeded
 from tests.server import Server

@@ -12,8 +12,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from frontend.gateway import plan_variants
-from frontend.gateway.plan_cache import LiftedPlan
+from frontend.services.plans import plan_variants
+from frontend.services.plans.plan_cache import LiftedPlan
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.compiler.foreign_keys import check_deferred

@@ -16,7 +16,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.gateway.auto_analyze import AutoAnalyze
+from frontend.services.jobs.auto_analyze import AutoAnalyze
 from frontend.sql.compiler import codegen
 from frontend.sql.executor import operators
 from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN

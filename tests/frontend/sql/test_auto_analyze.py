@@ -1,4 +1,4 @@
-"""Automatic ANALYZE (`frontend.gateway.auto_analyze`).
+"""Automatic ANALYZE (`frontend.services.jobs.auto_analyze`).
 
 Goal: a table is analyzed once, after its rows have been loaded. It is not analyzed during the load, and no statistics
 are stored for rows that no longer exist. One analysis serves all nodes of a cluster, also after a restart.
@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from frontend.gateway import auto_analyze
-from frontend.gateway.auto_analyze import FOLLOWER_POLLS, IDLE_POLLS, POLLS_MAX, AutoAnalyze, Cluster
+from frontend.services.jobs import auto_analyze
+from frontend.services.jobs.auto_analyze import FOLLOWER_POLLS, IDLE_POLLS, POLLS_MAX, AutoAnalyze, Cluster
 from frontend.sql.planner.auto_statistics import published_key
 from frontend.sql.planner.statistics import Statistics
 from storage.catalog.objects import Table

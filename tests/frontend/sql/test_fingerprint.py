@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
-from frontend.gateway.statement_statistics import StatementStatistics
+from frontend.services.statement_statistics import StatementStatistics
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import Literal, fingerprint, literals_of, without_comments
 from frontend.sql.parser.lexer import tokenize

@@ -15,8 +15,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.gateway import plan_variants
-from frontend.gateway.auto_analyze import AutoAnalyze
+from frontend.services.jobs.auto_analyze import AutoAnalyze
+from frontend.services.plans import plan_variants
 from frontend.sql.binder import bind
 from frontend.sql.parser.statements import parse
 from frontend.sql.planner.optimizer import plan

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import Mock, patch
 
-from frontend.sql.ddl import sampler
+from frontend.sql.ddl.maintenance import sampler
 from frontend.sql.planner.sampling import IndexedExpression
 from frontend.types import oids
 from storage.catalog.objects import Table

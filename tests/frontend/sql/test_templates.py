@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from frontend.sql.ddl.templates import OID_FIELDS
+from frontend.sql.ddl.administration.templates import OID_FIELDS
 from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 
 NOT_OF_THE_DATABASE = {"acl", "database", "difference", "operator_class", "owner", "role", "roles"}

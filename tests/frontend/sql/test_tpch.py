@@ -16,7 +16,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.gateway.auto_analyze import AutoAnalyze
+from frontend.services.jobs.auto_analyze import AutoAnalyze
 from frontend.sql.executor.state import ExecutionState
 from frontend.types.registry import type_by_oid
 from loadtest import tpch

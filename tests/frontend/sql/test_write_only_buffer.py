@@ -2,7 +2,7 @@
 
 Goal: a transaction proposes the same writes whether its rows and index entries are kept in its write dict or packed
 immediately into the write-only buffer. Duplicate keys are detected in both cases, and the sort that precedes them
-(`frontend.sql.ddl.sorted_writes`) gives one ascending sequence, also through a file.
+(`frontend.sql.ddl.table_parts.sorted_writes`) gives one ascending sequence, also through a file.
 
 Method: the same DDL statements run both ways, with tiny sort runs and chunks so that a small table produces many of
 them. Random operation sequences are compared with a plain list.
@@ -20,8 +20,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
-from frontend.sql.ddl import table_rewrite
-from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
+from frontend.sql.ddl.table_parts import table_rewrite
+from frontend.sql.ddl.table_parts.sorted_writes import DuplicateKey, SortedWrites
 from frontend.transaction import write_only_buffer
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.meter import Meter

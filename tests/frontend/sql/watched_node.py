@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from deploy.cli import main as cli
-from frontend.gateway import plan_service
+from frontend.services.plans import plan_service
 from frontend.sql.parser import ast, commands
 from frontend.sql.parser.statements import Parsed
 

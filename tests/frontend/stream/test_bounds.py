@@ -171,11 +171,11 @@ def test_the_event_loop_runs_between_slow_reads(
 @pytest.mark.parametrize("kind", ["stream", "sql", "replication"])
 def test_the_memory_guard_ends_a_stalled_consumer(node: Node, client: psycopg.Connection[Any], kind: str) -> None:
     assert node.sql is not None
-    gateway = node.sql.gateway
-    loop = next(iter(clients_of(gateway))).connection.loop
+    services = node.sql.services
+    loop = next(iter(clients_of(services))).connection.loop
 
     async def relieve() -> int:
-        return end_largest(gateway, 1, {})
+        return end_largest(services, 1, {})
 
     client.execute("INSERT INTO t VALUES (1); ALTER TABLE t ADD v text, REPLICA IDENTITY FULL")
     client.execute("UPDATE t SET v = repeat('x', 8000000)")  # more than the kernel buffers

@@ -14,7 +14,8 @@ import pytest
 from frontend.builtin.registry import SCALARS
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.sql.functions import catalog_information, information, load
+from frontend.sql.functions import load
+from frontend.sql.functions.system import catalog_information, information
 from frontend.sql.system_catalog.registry import VirtualRelation
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import PUBLIC_OID, CatalogObject, Column, Membership, Role, Schema, Table

@@ -21,7 +21,7 @@ from frontend.builtin.registry import AGGREGATES, SCALARS, SET_RETURNING
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.sql import functions
-from frontend.sql.functions import ordered_aggregates
+from frontend.sql.functions.aggregation import ordered_aggregates
 from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import TypeEntry, is_supported, type_by_oid

@@ -20,7 +20,7 @@ from psycopg.rows import tuple_row
 from frontend.builtin.registry import SET_RETURNING
 from frontend.errors import SqlError
 from frontend.sql.functions import load
-from frontend.sql.functions.json_construction import row_to_json
+from frontend.sql.functions.json.json_construction import row_to_json
 from frontend.types import oids
 from frontend.types.registry import type_by_name
 from storage.encoding.records import record_class

@@ -78,7 +78,8 @@ _C_LIBRARY = frozenset(
     ]
 )
 _MODULES = frozenset(
-    f"frontend.sql.functions.{name}" for name in ("numbers", "numeric_operators", "mathematics", "comparison_operators")
+    f"frontend.sql.functions.{name}"
+    for name in ("numeric.numbers", "numeric.numeric_operators", "numeric.mathematics", "comparison_operators")
 ) | {"_operator"}
 _NOT_HERE = frozenset(["random", "setseed", "random_normal", "pg_sleep"])
 

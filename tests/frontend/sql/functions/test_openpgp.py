@@ -11,7 +11,7 @@ import zlib
 import pytest
 
 from frontend.errors import SqlError
-from frontend.sql.functions.openpgp import _enciphered, _key_of, _packet, pgp_sym_decrypt_bytea
+from frontend.sql.functions.extensions.openpgp import _enciphered, _key_of, _packet, pgp_sym_decrypt_bytea
 
 SALT = b"saltsalt"
 KEY_PACKET = bytes([4, 7, 3, 2]) + SALT + b"\0"  # AES-128, iterated SHA-1 over 1,024 bytes

@@ -1,0 +1,1 @@
+"""Background jobs: index builds and automatic ANALYZE."""

@@ -1,0 +1,1 @@
+"""Advisory locks, and the row locks of the region's other nodes."""

@@ -1,0 +1,1 @@
+"""Parsing and planning for all sessions, with their caches."""

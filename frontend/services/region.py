@@ -1,0 +1,301 @@
+"""The SQL nodes of this node's region: which of them are alive, and requests between their gateways.
+
+    region.serve(SESSIONS, lambda link, database, reply: reply(rows_of(database)))    once, on every node
+    region.ask_all(SESSIONS, database, done)        done({node name: rows}), from the nodes that answer
+
+`region.links` has a channel (`journal.remote.channel`) to every other live node. It is empty on a single node, so
+callers skip all of this with `if region.links`. A session waits for answers with
+`frontend.session.state.region_requests.ask_region`.
+
+**Links.** Once a second, a node connects to each node of its roster to which it has no link, and sends its state on all
+links. Either end of a channel can use it, so it is enough that one of two nodes knows the other. If both connect at the
+same time, each uses the channel that it gets first. A link ends with its channel, which limits the wait for a dead node
+to `SILENT_SECONDS`. Every write waits for the coordinator, so the link to that is probed, and ends sooner.
+
+**The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts,
+was cut off or was not ready therefore does not take the role back. There is no election: during a partition two nodes
+may both have the role, so nothing that must be correct can depend on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from journal.configuration import Peer
+from journal.remote.channel import SILENT_SECONDS, Body, Channel, Endpoint, Kind, Reply, Result
+
+ANSWER_SECONDS_MAX = 2.0
+"""How long a statement or a login waits for a node that it can do without."""
+
+JOIN_SECONDS_MAX = 2.0
+"""How long a starting node waits for the nodes of its roster, some of which may be dead."""
+
+MISSED_SECONDS = 60.0
+"""How long a lost node stays in `Region.lost_at`. After that it is assumed to have been stopped on purpose."""
+
+PROBE_SECONDS = 0.2
+PROBES_MAX = 5
+"""The link to the coordinator ends when this many probes in a row, one every `PROBE_SECONDS`, are not answered."""
+
+_NEVER_US = 1 << 62
+_RETRY_SECONDS = 0.05
+
+logger = logging.getLogger(__name__)
+
+
+class _State(msgspec.Struct, array_like=True):
+    """What a node tells the others about itself.
+
+    Attributes:
+        started_us: Distinguishes the processes that have had this name.
+        since_us: Since when it has been in service, in microseconds since the Unix epoch.
+        linked: The addresses of the nodes to which it has links, by name. Only in a reply.
+    """
+
+    name: str
+    started_us: int
+    since_us: int
+    linked: dict[str, Peer] = {}
+
+
+_STATE = Kind[_State, _State]("node state")
+_LEAVE = Kind[_State, None]("leave region")
+
+
+class Region:
+    """This node's view of the SQL nodes in its region. With the default arguments, the node is alone.
+
+    The owner awaits `join` before it accepts clients, calls `maintain` once a second, and `leave` when it has drained.
+
+    Args:
+        name: The name of this node. The gateways of one host have different names, but one certificate.
+        roster: Returns the addresses of the nodes that may be serving SQL in this region, by name.
+        monotonic: A monotonic clock, in seconds.
+        wall_us: The wall clock, in microseconds since the Unix epoch.
+        since_us: When this node entered service, if not now.
+
+    Attributes:
+        label: The name of the region.
+        links: The channels to the other live nodes, by name.
+        coordinator: The link to the region's coordinator, or None if this node has that role.
+        lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
+    """
+
+    def __init__(
+        self,
+        name: str = "",
+        endpoint: Endpoint | None = None,
+        roster: Callable[[], Mapping[str, Peer]] = dict,
+        monotonic: Callable[[], float] = time.monotonic,
+        wall_us: Callable[[], int] = lambda: time.time_ns() // 1000,
+        since_us: int = 0,
+    ) -> None:
+        self.name = name
+        self.label = "" if endpoint is None else endpoint.region
+        self.wall_us = wall_us
+        self.links: dict[str, Channel] = {}
+        self.coordinator: Channel | None = None
+        self.lost_at: dict[str, float] = {}
+        self._endpoint = endpoint
+        self._roster = roster
+        self._monotonic = monotonic
+        self._own = _State(name, wall_us(), since_us or wall_us())
+        self._states: dict[str, _State] = {}  # of the nodes in `links`
+        self._connecting: dict[str, asyncio.Task[_State | None]] = {}
+        self._coordinator_name = name
+        self._quorum_at = monotonic()
+        self._has_left = False
+        self._probe_timer: asyncio.TimerHandle | None = None
+        self.serve(_STATE, self._on_state)
+        self.serve(_LEAVE, self._on_leave)
+
+    @property
+    def is_alone(self) -> bool:
+        """Check whether no other node is live or was recently lost."""
+        return not self.links and not self.lost_at
+
+    # ── requests ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def serve(self, kind: Kind[Body, Any], handler: Callable[[Channel, Body, Reply], None]) -> None:
+        """Register the handler for one kind of message. It runs on the event loop, and must not block or raise."""
+        if self._endpoint is not None:
+            self._endpoint.serve(kind, handler)
+
+    def ask_all(
+        self,
+        kind: Kind[Body, Result],
+        body: Body,
+        done: Callable[[dict[str, Result]], None],
+        *,
+        seconds_max: float | None = None,
+        is_final: Callable[[Result], bool] = lambda reply: False,
+    ) -> None:
+        """Send a request to all other live nodes, and call `done` with the replies by node name.
+
+        Nodes that are lost meanwhile or reply None are left out. Without other nodes, `done` is called immediately.
+
+        Args:
+            seconds_max: Leave out the nodes that have not replied after this time.
+            is_final: Checks whether a reply makes the remaining ones unnecessary.
+        """
+        replies: dict[str, Result] = {}
+        awaited: dict[Channel, int] = {}
+        if not self.links:
+            done(replies)
+            return
+
+        def finish() -> None:
+            if timer is not None:
+                timer.cancel()
+            for link, number in awaited.items():
+                link.forget(number)
+            done(replies)
+
+        def replied(name: str, link: Channel, reply: Result | None) -> None:
+            del awaited[link]
+            if reply is not None:
+                replies[name] = reply
+            if not awaited or (reply is not None and is_final(reply)):
+                finish()
+
+        timer = None if seconds_max is None else asyncio.get_running_loop().call_later(seconds_max, finish)
+        for name, link in self.links.items():
+            awaited[link] = link.request(kind, body, partial(replied, name, link))
+
+    # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────
+
+    async def join(self, others: Mapping[str, Peer] | None = None) -> None:
+        """Connect to the nodes of the roster and to `others`, so that the coordinator is known.
+
+        The first node that answers says which are alive. The others are not waited for, and none for longer than
+        `JOIN_SECONDS_MAX`.
+        """
+        deadline = self._monotonic() + JOIN_SECONDS_MAX
+        awaited = self._connect({**(others or {}), **self._roster()})
+        has_answer = False
+        while awaited and (seconds := deadline - self._monotonic()) > 0:
+            await asyncio.wait(awaited, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+            states = [state for task in awaited if task.done() and not task.cancelled() and (state := task.result())]
+            awaited = [task for task in awaited if not task.done()]
+            if states and not has_answer:
+                has_answer, awaited = True, self._connect(states[0].linked)
+
+    def maintain(self, *, has_quorum: bool, is_ready: bool = True) -> None:
+        """Send this node's state, and connect to the nodes of the roster that have no link.
+
+        Args:
+            has_quorum: Whether this node is in contact with a majority of the journal's members.
+            is_ready: Whether it can read tables. The coordinator runs the cluster-wide jobs, which need to.
+        """
+        now = self._monotonic()
+        is_cut_off = now - self._quorum_at > SILENT_SECONDS  # also true after this process was paused
+        if is_cut_off or not is_ready or self._own.since_us == _NEVER_US:
+            self._own.since_us = self.wall_us() if has_quorum and is_ready else _NEVER_US
+        if has_quorum:
+            self._quorum_at = now
+        self.lost_at = {name: at for name, at in self.lost_at.items() if now - at < MISSED_SECONDS}
+        for link in self.links.values():
+            link.send(_STATE, self._own)
+        self._connect(self._roster())
+        self._choose_coordinator()
+
+    def leave(self) -> None:
+        """Tell the other nodes that this one is stopping on purpose, so that they do not warn their clients."""
+        self._has_left = True
+        for task in self._connecting.values():
+            task.cancel()
+        for link in self.links.values():
+            link.send(_LEAVE, self._own)
+            link.flush()
+        self.links, self._states, self.coordinator = {}, {}, None
+
+    # ── links ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _connect(self, peers: Mapping[str, Peer]) -> list[asyncio.Task[_State | None]]:
+        """Start connecting to those of these nodes that have no link, and return the attempts."""
+        if self._endpoint is None or not self._endpoint.region or self._has_left:
+            return []
+        names = [name for name in peers if name != self.name and name not in self.links]
+        for name in names:
+            if name not in self._connecting:
+                self._connecting[name] = asyncio.get_running_loop().create_task(self._greet(name, peers[name]))
+        return [self._connecting[name] for name in names]
+
+    async def _greet(self, name: str, peer: Peer) -> _State | None:
+        """Open a link and return the other node's state, or None if it is unreachable or does not serve SQL."""
+        assert self._endpoint is not None
+        channel, state, deadline = None, None, self._monotonic() + JOIN_SECONDS_MAX
+        try:
+            channel = await self._endpoint.connect(peer)
+            while state is None and not channel.is_closed and self._monotonic() < deadline:
+                try:
+                    state = await channel.call(_STATE, self._own)
+                except ConnectionError:  # it accepts channels before it serves SQL
+                    await asyncio.sleep(_RETRY_SECONDS)
+            if state is not None:
+                self._note(channel, state)
+        except OSError as error:
+            logger.debug("could not connect to %s: %s", name, error)
+        finally:
+            del self._connecting[name]
+            if channel is not None and state is None:
+                channel.close()
+        return state
+
+    def _on_state(self, channel: Channel, state: _State, reply: Reply) -> None:
+        is_new = self.links.get(state.name) is not channel
+        self._note(channel, state)
+        linked = {name: peer for name, peer in self._roster().items() if name in self.links} if is_new else {}
+        reply(msgspec.structs.replace(self._own, linked=linked))
+
+    def _note(self, channel: Channel, state: _State) -> None:
+        """Record a node's state, and make `channel` the link to it unless there is one."""
+        assert self._endpoint is not None
+        name = state.name
+        if self._has_left or channel.region != self._endpoint.region or name == self.name:
+            channel.close()  # or the roster had an address that now belongs to another node
+            return
+        if name in self.links and self._states[name].started_us != state.started_us:
+            self.links[name].close()
+            self._end_link(name, self.links[name])
+        if name not in self.links and not channel.is_closed:
+            self.links[name] = channel
+            channel.on_closed.append(partial(self._end_link, name))
+            self.lost_at.pop(name, None)
+            logger.info("%s serves SQL in this region", name)
+        if name in self.links:
+            self._states[name] = state
+            self._choose_coordinator()
+
+    def _on_leave(self, channel: Channel, state: _State, reply: Reply) -> None:
+        if (link := self.links.get(state.name)) is not None:
+            self._end_link(state.name, link)
+        self.lost_at.pop(state.name, None)
+
+    def _end_link(self, name: str, link: Channel) -> None:
+        if self.links.get(name) is link:
+            del self.links[name], self._states[name]
+            logger.info("lost contact with %s, which served SQL in this region", name)
+            self.lost_at[name] = self._monotonic()
+            self._choose_coordinator()
+
+    def _choose_coordinator(self) -> None:
+        name = min([(state.since_us, state.name) for state in (self._own, *self._states.values())])[1]
+        if name != self._coordinator_name and not self._has_left:
+            logger.info("%s now manages the row locks of this region", name)
+        self._coordinator_name, self.coordinator = name, self.links.get(name)
+        if self._probe_timer is None:
+            self._probe()
+
+    def _probe(self) -> None:
+        self._probe_timer = None
+        if self.coordinator is not None:
+            self.coordinator.probe(PROBES_MAX)
+            self._probe_timer = asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe)

@@ -1,0 +1,1 @@
+"""DDL for objects outside schemas: databases, roles, extensions, publications, and schemas themselves."""

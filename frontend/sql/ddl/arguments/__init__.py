@@ -1,0 +1,1 @@
+"""Checks of the options and names that several kinds of DDL accept."""

@@ -1,0 +1,1 @@
+"""VACUUM, ANALYZE, REINDEX, CLUSTER and integrity checks."""

@@ -1,0 +1,1 @@
+"""The stored form of expressions, queries and routine bodies."""

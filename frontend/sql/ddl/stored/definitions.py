@@ -1,0 +1,255 @@
+"""Gives stored definitions their references (`storage.catalog.references`), at the end of each DDL statement.
+
+The DDL modules store plain text with qualified names, or copy another object's definition. They need not know about
+references, and a rename needs no code for the definitions that use the object.
+
+Definitions without references come from an earlier release, or from the time of a rolling upgrade. One gets its
+references when a statement changes what its names would mean. That statement fails with 55000 during the upgrade.
+
+A statement that changes a relation or type also binds the definitions that use it, before and after the change. If one
+would mean something else, it is stored again in the current form. If that does not help, the statement fails.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from frontend.builtin.installed_extensions import installed_functions
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context, plain_context
+from frontend.sql.binder.definitions import attributes_of
+from frontend.sql.binder.references import Recording, bind_definition, find_references, known_references
+from frontend.sql.ddl.stored.canonical import construct_rows
+from frontend.sql.ddl.stored.view_text import expand_stars
+from frontend.sql.deparse.stored_text import current_text, deparsed, private_tree
+from frontend.sql.parser import ast
+from frontend.sql.system_catalog import registry
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import (
+    FIRST_USER_OID,
+    CatalogObject,
+    CompositeType,
+    EnumType,
+    Extension,
+    Routine,
+    Schema,
+    Table,
+    UserType,
+    View,
+    is_temporary,
+)
+from storage.catalog.references import (
+    SEPARATOR,
+    Definition,
+    ItemReference,
+    ObjectReference,
+    Reference,
+    definitions_of,
+    joined,
+    references_of,
+    used_oids,
+    with_definitions,
+    written_text,
+)
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment
+
+
+def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[int]) -> None:
+    """Finish a DDL statement that began with the catalog `before` and has changed these objects."""
+    draft = environment.draft
+    changed = [name for oid in oids for name in _changed_names(draft.catalog, before.objects.get(oid), oid)]
+    words = _words(changed)
+    for holder in list(draft.catalog.objects.values()) if words else ():
+        _keep_meaning(environment, before, holder, words)
+    if words:
+        _verify_users(environment, before, oids)
+    for oid in oids:
+        item, old = draft.catalog.objects.get(oid), before.objects.get(oid)
+        if item is None:
+            continue
+        known = set(definitions_of(old) if old is not None else ())
+        new = [each for each in definitions_of(item) if each not in known]
+        stored = {each: _resolved(draft.catalog, environment.context, item, each) for each in new}
+        if stored and not is_temporary(oid):  # A concurrent DROP must conflict.
+            used = {each for text in stored.values() for each in used_oids(references_of(text))}
+            used |= {extension.oid for extension, proc in installed_functions(draft.catalog) if proc.oid in used}
+            draft.rely_on(*sorted([record_of(draft.catalog, each) for each in used]))
+        if any(each.stored != text for each, text in stored.items()):
+            resolved = with_definitions(item, stored)
+            if not draft.is_readable(resolved):
+                resolved = with_definitions(item, {each: written_text(text) for each, text in stored.items()})
+            if resolved != item:
+                draft.put(resolved)
+
+
+def with_calls_resolved(catalog: Catalog, names: Iterable[str]) -> dict[int, CatalogObject]:
+    """Return a catalog's objects, with references added to the definitions that may call routines of these names."""
+    words, objects = _words(names), dict(catalog.objects)
+    for item in catalog.objects.values() if words else ():
+        changed = {
+            each: joined(each.stored, known_references(catalog, registry, plain_context(catalog), item, each))
+            for each in _without_references(item, words)
+        }
+        if changed:
+            objects[item.oid] = with_definitions(item, changed)
+    return objects
+
+
+def _words(names: Iterable[str]) -> set[str]:
+    return {re.split(r"""["'\\]""", name)[0] for name in names}  # What follows may be escaped in a text.
+
+
+def _without_references(item: CatalogObject, words: set[str]) -> Iterator[Definition]:
+    for each in definitions_of(item):
+        if SEPARATOR not in each.stored and any(word in each.stored for word in words):
+            yield each
+
+
+def record_of(catalog: Catalog, oid: int) -> int:
+    """Return the OID of the record that defines an array type or row type. Return any other OID unchanged."""
+    item = catalog.user_type(oid) or catalog.relation_of_type(oid)
+    return oid if item is None else item.oid
+
+
+def _resolved(catalog: Catalog, context: Context, holder: CatalogObject, definition: Definition) -> str:
+    """Return a new or copied definition with its own references. Raise the errors of binding it."""
+    text = current_text(catalog, definition.stored, definition.part)
+    tree = private_tree(catalog, text, definition.part)
+    if SEPARATOR in definition.stored:
+        _with_calls_of(private_tree(catalog, definition.stored, definition.part), tree)
+    bindings = bind_definition(catalog, registry, context, holder, definition, tree)
+    if any(each.spelling.stars or each.spelling.literals for each in _without_errors(bindings)):
+        written = deparsed(tree, text)
+        for each in bindings:
+            construct_rows(each.tree, each)
+            expand_stars(each.tree, each)
+        if (expanded := deparsed(tree, text)) != written:
+            text, tree = expanded, _with_calls_of(tree, private_tree(catalog, expanded, definition.part))
+            bindings = _without_errors(bind_definition(catalog, registry, context, holder, definition, tree))
+    return joined(text, find_references(holder, definition, catalog, bindings))
+
+
+def _without_errors(bindings: list[Recording]) -> list[Recording]:
+    for each in bindings:
+        if each.error is not None:
+            each.error.position = None
+            raise each.error
+    return bindings
+
+
+def _with_calls_of(source: Any, tree: Any) -> Any:
+    for call, original in zip(_calls(tree), _calls(source), strict=True):
+        call.oid = original.oid
+    return tree
+
+
+def _calls(tree: Any) -> list[ast.FunctionCall]:
+    return [node for node in ast.nodes(tree) if isinstance(node, ast.FunctionCall)]
+
+
+def _changed_names(catalog: Catalog, old: Any, oid: int) -> Iterator[str]:
+    """Yield names of which a text without references has one, if the change of an object can affect its meaning."""
+    new: Any = catalog.objects.get(oid)
+    if new is None:
+        return
+    is_moved = old is not None and (old.name, getattr(old, "schema", 0)) != (new.name, getattr(new, "schema", 0))
+    if is_moved:
+        yield catalog.objects[old.schema].name if isinstance(old, Extension) else old.name
+    if isinstance(new, Routine) and (is_moved or old is None or old.parameters != new.parameters):
+        is_overload = len(catalog.members(Routine, new.schema, new.name)) > 1
+        is_type = catalog.type(new.schema, new.name) or catalog.type(new.schema, new.name.removeprefix("_"))
+        if is_overload or is_type or any(each.schema == new.schema for each in catalog.extensions.values()):
+            yield new.name
+    elif isinstance(new, UserType | Extension) and (is_moved or old is None):
+        # A call can also be a cast to a type or its array type, or call an extension's function.
+        for each in catalog.all_members(Routine):
+            if each.schema == new.schema and (isinstance(new, Extension) or each.name in (new.name, f"_{new.name}")):
+                yield each.name
+    if old is not None and not isinstance(old, Schema):
+        then, now = [{(each.number, each.name) for each in attributes_of(item)} for item in (old, new)]
+        if isinstance(old, EnumType):
+            then, now = [{(each.oid, each.name) for each in item.labels} for item in (old, new)]
+        if then != now:
+            yield from [old.name, *[name for _, name in then ^ now]]
+
+
+def _keep_meaning(environment: DdlEnvironment, before: Catalog, item: CatalogObject, words: set[str]) -> None:
+    """Give references to those of an object's old definitions that would otherwise change their meaning."""
+    old = before.objects.get(item.oid)
+    catalog, changed = environment.draft.catalog, {}
+    for each in _without_references(item, words):
+        if old is not None and each in definitions_of(old):
+            references = known_references(before, registry, plain_context(before), old, each)
+            stored = joined(each.stored, references)
+            if current_text(catalog, stored, each.part) != each.stored or _functions(references) != _functions(
+                known_references(catalog, registry, plain_context(catalog), item, each)
+            ):
+                changed[each] = stored
+    if changed:
+        environment.draft.put(with_definitions(item, changed))
+
+
+def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[int]) -> None:
+    """Raise 0A000 unless the definitions that use the changed relations and types keep their meaning."""
+    catalog = environment.draft.catalog
+    changed = {
+        oid
+        for oid in oids
+        if isinstance(old := before.objects.get(oid), Table | View | CompositeType | EnumType)
+        and any(_changed_names(catalog, old, oid))
+    }
+    related = _with_containers(before, changed)
+    words = _words([before.objects[oid].name for oid in related])
+    for item in list(catalog.objects.values()) if related else ():
+        old, repaired = before.objects.get(item.oid), {}
+        for each in definitions_of(item):
+            used = {record_of(before, oid) for oid in used_oids(references_of(each.stored))} | {item.oid, each.table}
+            is_named = SEPARATOR not in each.stored and any(word in each.stored for word in words)
+            if old is None or not (is_named or used & related):
+                continue
+            is_kept = {each, each._replace(stored=written_text(each.stored))} & set(definitions_of(old))
+            if is_kept and not _means_the_same(before, catalog, item.oid, each):
+                repaired[each] = _resolved(before, plain_context(before), old, each)
+                if not _means_the_same(before, catalog, item.oid, each._replace(stored=repaired[each])):
+                    raise SqlError(
+                        "0A000",
+                        f'cannot make this change because a definition in "{item.name}" would not keep its meaning',
+                        hint="Drop that definition, and create it again after the change.",
+                    )
+        if repaired:
+            environment.draft.put(with_definitions(item, repaired))
+
+
+def _with_containers(catalog: Catalog, oids: set[int]) -> set[int]:
+    """Return these relations and types, and the objects that have columns, parameters or results of them."""
+    found = set(oids)
+    for item in catalog.objects.values() if oids else ():
+        parts = (item, *attributes_of(item), *(item.parameters if isinstance(item, Routine) else ()))
+        types = {getattr(each, "type", 0) for each in parts}
+        if any(each >= FIRST_USER_OID and record_of(catalog, each) in oids for each in types):
+            found.add(item.oid)
+    return found if found == oids else _with_containers(catalog, found)
+
+
+def _means_the_same(before: Catalog, after: Catalog, holder: int, definition: Definition) -> bool:
+    """Check whether a definition binds alike in two catalogs. One that was already invalid has no meaning to lose."""
+    meanings: list[dict[int, Hashable]] = []
+    for catalog in (before, after):
+        tree = private_tree(catalog, definition.stored, definition.part)
+        bindings = bind_definition(catalog, registry, plain_context(catalog), catalog.objects[holder], definition, tree)
+        if any(each.error for each in bindings):
+            return catalog is before
+        meanings.append({position: value for each in bindings for position, value in each.meanings().items()})
+    then, now = meanings
+    followed = {each.position for each in references_of(definition.stored) if isinstance(each, ItemReference)}
+    return all(then[position] == now[position] for position in then.keys() & now.keys() - followed - {0})
+
+
+def _functions(references: Sequence[Reference]) -> list[Reference]:
+    return [
+        each for each in references if isinstance(each, ObjectReference) and each.kind in ("function", "constructor")
+    ]

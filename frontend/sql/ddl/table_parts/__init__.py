@@ -1,0 +1,1 @@
+"""The columns, sequences, indexes, constraints and rows of a table, which several statements build."""

@@ -1,0 +1,539 @@
+"""Adds key, exclusion, check and foreign key constraints to a table.
+
+CREATE TABLE and ALTER TABLE share these functions. `fresh` means that the table has no rows yet, so there is nothing to
+build or validate. PRIMARY KEY and UNIQUE create an index named after the constraint. An empty table stores its future
+rows under the primary key. If the table already has rows, they stay where they are and the primary key is a secondary
+index.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal, cast
+
+import msgspec
+
+from frontend.access.privileges import denied
+from frontend.builtin.procs import cast_between, operator_named
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.types import Types
+from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, checked_options
+from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.table_parts import indexes, table_rewrite
+from frontend.sql.deparse.stored_text import comparable
+from frontend.transaction.transaction import make_readable
+from storage.catalog.objects import (
+    Column,
+    Constraint,
+    Index,
+    IndexMethod,
+    MaterializedView,
+    Schema,
+    Table,
+    is_temporary,
+)
+from storage.catalog.partitions import subtree
+from storage.optimizations import ENABLED
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from frontend.sql.ddl.environment import DdlEnvironment, Work
+    from frontend.sql.parser import ast
+
+Action = Literal["a", "r", "c", "n", "d"]
+_ACTIONS: dict[str, Action] = {
+    "no action": "a",
+    "restrict": "r",
+    "cascade": "c",
+    "set null": "n",
+    "set default": "d",
+}
+
+
+def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constraint, *, fresh: bool) -> Work:
+    """Add one table constraint. Unless the table is `fresh` (empty), build its index or validate the rows."""
+    table = environment.draft.catalog.table(table_oid)
+    same = next((constraint for constraint in table.constraints if constraint.name == node.name), None)
+    if same is not None:
+        check = node.expression if fresh and same.parent and node.kind == "check" else None
+        text = check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text
+        catalog = environment.draft.catalog
+        if text and comparable(catalog, text) == comparable(catalog, same.expression):
+            environment.context.notice("00000", f'merging constraint "{node.name}" with inherited definition')
+            return
+        raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')
+    match node.kind:
+        case "primary key" | "unique":
+            yield from _add_key(environment, table, node, fresh)
+        case "exclusion":
+            yield from _add_exclusion(environment, table, node, fresh)
+        case "check":
+            yield from _add_check(environment, table, node, fresh)
+        case "foreign key":
+            yield from _add_foreign_key(environment, table, node, fresh)
+        case _:
+            raise unsupported(f"{node.kind} constraint")
+
+
+def with_constraint(table: Table, constraint: Constraint) -> Table:
+    """Return the table with a constraint added. Constraints are sorted by name, which is the check order."""
+    ordered = sorted((*table.constraints, constraint), key=lambda item: item.name)
+    return msgspec.structs.replace(table, constraints=tuple(ordered))
+
+
+def with_validated(table: Table, constraint: Constraint) -> Table:
+    """Return the table with one of its constraints marked as validated."""
+    valid = msgspec.structs.replace(constraint, validated=True)
+    return msgspec.structs.replace(
+        table, constraints=tuple(valid if item.oid == valid.oid else item for item in table.constraints)
+    )
+
+
+def constraint_is_taken(environment: DdlEnvironment, table: Table, name: str) -> bool:
+    """Check whether a constraint in the table's schema has this name.
+
+    Like PostgreSQL, Boreal avoids such names when it generates a constraint name.
+    """
+    for item in environment.draft.catalog.objects.values():
+        if (
+            isinstance(item, Table)
+            and item.schema == table.schema
+            and any(constraint.name == name for constraint in item.constraints)
+        ):
+            return True
+    return False
+
+
+# ── keys ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    primary = node.kind == "primary key"
+    if primary and node.deferrable:
+        raise unsupported("DEFERRABLE PRIMARY KEY", position=node.position or None)
+    if primary and table.primary_key is not None:
+        raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
+    if node.tablespace not in (None, "pg_default"):
+        raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    if node.index is not None:
+        if table.partition_key is not None:
+            raise SqlError("0A000", "ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables")
+        yield from _adopt_index(environment, table, node, primary)
+        return
+    columns = _key_columns(table, node)
+    constraint_oid = environment.draft.new_oid(table.oid)
+    index = indexes.index_record(
+        environment,
+        table,
+        [indexes.element_of(column.name) for column in columns],
+        name=node.name,
+        label="pkey" if primary else "key",
+        including=[indexes.element_of(name) for name in node.including],
+        unique=True,
+        nulls_not_distinct=not node.nulls_distinct,
+        options=checked_options(node.options, INDEX_OPTIONS["btree"]),
+        primary=primary,
+        constraint=constraint_oid,
+        immediate=not node.deferrable,
+    )
+    yield from install_key(environment, table, index, _key_constraint(index, node), fresh)
+
+
+def install_key(environment: DdlEnvironment, table: Table, index: Index, constraint: Constraint, fresh: bool) -> Work:
+    """Add a constraint and its new index to the table, and build the index unless the table is `fresh` (empty)."""
+    primary = index.primary
+    changed = indexes.attach(environment, with_constraint(table, constraint), index)
+    if primary and (fresh or (yield from table_rewrite.is_empty(environment, changed))):
+        if not fresh:  # Older snapshots and other transactions may still see rows in the old storage.
+            changed = table_rewrite.in_new_storage(environment, changed, only_moves=True)
+        changed = msgspec.structs.replace(_not_null(changed, index), next_index_id=table.next_index_id)
+        environment.draft.put(*table_rewrite.under_primary_key(environment, changed))
+    elif not fresh:
+        yield from table_rewrite.build_index(environment, changed, index)
+        if primary:
+            changed = _not_null(changed, index)
+            environment.draft.put(changed)
+            if not ENABLED.late_keys:
+                for _ in make_readable(environment.transaction):
+                    yield []
+                yield from table_rewrite.cluster_on_primary_key(environment, changed)
+
+
+def _key_constraint(index: Index, node: ast.Constraint) -> Constraint:
+    return Constraint(
+        oid=index.constraint,
+        name=index.name,
+        kind="p" if index.primary else "u",
+        columns=tuple(part.number for part in index.key),
+        index=index.oid,
+        deferrable=node.deferrable,
+        initially_deferred=node.initially_deferred,
+    )
+
+
+def _not_null(table: Table, index: Index) -> Table:
+    """Return the table with the key columns of `index` marked NOT NULL."""
+    numbers = {part.number for part in index.key}
+    marked = [
+        msgspec.structs.replace(column, not_null=True) if column.number in numbers else column
+        for column in table.columns
+    ]
+    return msgspec.structs.replace(table, columns=tuple(marked))
+
+
+def _key_columns(table: Table, node: ast.Constraint) -> list[Column]:
+    what = "primary key" if node.kind == "primary key" else "unique"
+    found: list[Column] = []
+    for name in node.columns:
+        column = names.find_column(table, name)
+        if column is None:
+            raise SqlError("42703", f'column "{name}" named in key does not exist', position=node.position or None)
+        if column in found:
+            raise SqlError(
+                "42701", f'column "{name}" appears twice in {what} constraint', position=node.position or None
+            )
+        found.append(column)
+    for name in node.including:
+        if names.find_column(table, name) is None:
+            raise SqlError("42703", f'column "{name}" named in key does not exist', position=node.position or None)
+    return found
+
+
+def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint, primary: bool) -> Work:
+    """Execute ADD PRIMARY KEY | UNIQUE USING INDEX.
+
+    The constraint takes over an existing unique index, which is renamed to the constraint's name.
+    """
+    catalog = environment.draft.catalog
+    found = catalog.relation(table.schema, node.index or "")
+    if not isinstance(found, Index):
+        raise SqlError("42704", f'index "{node.index}" does not exist', position=node.position or None)
+    if found.constraint:
+        raise SqlError("55000", f'index "{found.name}" is already associated with a constraint')
+    if found.table != table.oid:
+        raise SqlError("55000", f'index "{found.name}" does not belong to table "{table.name}"')
+    if not found.valid:
+        raise SqlError("55000", f'index "{found.name}" is not valid', position=node.position or None)
+    if node.deferrable:
+        raise unsupported("DEFERRABLE constraint USING INDEX", position=node.position or None)
+    detail = "Cannot create a primary key or unique constraint using such an index."
+    if not found.unique:
+        raise SqlError("42809", f'"{found.name}" is not a unique index', detail=detail)
+    if any(part.expression is not None for part in found.key):
+        raise SqlError("42809", f'index "{found.name}" contains expressions', detail=detail)
+    if found.predicate is not None:
+        raise SqlError("42809", f'"{found.name}" is a partial index', detail=detail)
+    if any(part.descending or part.nulls_first or part.operator_class or part.collation for part in found.key):
+        raise SqlError(
+            "42809",
+            f'index "{found.name}" column number 1 does not have default sorting behavior',
+            detail=detail,
+        )
+    name = node.name or found.name
+    if name != found.name:
+        environment.context.notice(
+            "00000", f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{found.name}" to "{name}"'
+        )
+        if catalog.relation(table.schema, name) is not None:
+            raise names.duplicate_relation(name)
+    if primary and found.nulls_not_distinct:
+        raise SqlError("42P16", "primary keys cannot use NULLS NOT DISTINCT indexes")
+    constraint_oid = environment.draft.new_oid(table.oid)
+    index = msgspec.structs.replace(found, name=name, constraint=constraint_oid, primary_added_later=primary)
+    changed = with_constraint(table, _key_constraint(index, node))
+    environment.draft.put(_not_null(changed, index) if primary else changed, index)
+    if primary:
+        columns = [table.columns[number - 1] for number in sorted({part.number for part in found.key})]
+        yield from table_rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
+
+
+# ── exclusion constraints ───────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    if table.partition_key is not None:
+        message = "exclusion constraints are not supported on partitioned tables"
+        raise SqlError("0A000", message, position=node.position or None)
+    if node.tablespace not in (None, "pg_default"):
+        raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    method = cast(IndexMethod, node.exclusion_method or "btree")
+    including = [indexes.element_of(name) for name in node.including]
+    indexes.check_method(method)
+    indexes.check_features(method, node.exclusion_elements, including)
+    if method not in ("btree", "hash", "gist", "spgist"):
+        raise SqlError("0A000", f'access method "{method}" does not support exclusion constraints')
+    index = indexes.index_record(
+        environment,
+        table,
+        node.exclusion_elements,
+        name=node.name,
+        label="excl",
+        including=including,
+        predicate=node.where,
+        options=checked_options(node.options, INDEX_OPTIONS[method]),
+        constraint=environment.draft.new_oid(table.oid),
+        immediate=not node.deferrable,
+        method=method,
+    )
+    index = msgspec.structs.replace(
+        index, structure="", operators=tuple([each.name for each in node.exclusion_operators])
+    )
+    indexes.check_exclusion(environment, index)
+    texts = [text for text in (index.predicate, *[part.expression for part in index.key]) if text is not None]
+    read = {part.number for part in index.key}.union(
+        *[expressions.columns_of_text(environment, text, table) for text in texts]
+    )
+    constraint = msgspec.structs.replace(_key_constraint(index, node), kind="x", columns=tuple(sorted(read - {0})))
+    yield from install_key(environment, table, index, constraint, fresh)
+
+
+# ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    assert node.expression is not None
+    if node.no_inherit and table.partition_key is not None:
+        raise SqlError("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
+    bound = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None)
+    name = node.name
+    if name is None:
+        used = sorted(bound.columns)
+        column = table.columns[used[0] - 1].name if len(used) == 1 else None
+        name = names.choose_name(
+            table.name, column, "check", lambda candidate: constraint_is_taken(environment, table, candidate)
+        )
+    constraint = Constraint(
+        oid=environment.draft.new_oid(table.oid),
+        name=name,
+        kind="c",
+        columns=tuple(sorted(bound.columns)),
+        expression=bound.text,
+        validated=fresh or not node.not_valid,
+        no_inherit=node.no_inherit,
+    )
+    changed = with_constraint(table, constraint)
+    environment.draft.put(changed)
+    if not fresh and not node.not_valid:
+        yield from table_rewrite.validate_check(environment, changed, constraint)
+
+
+# ── foreign keys ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    reference = node.references
+    assert reference is not None
+    if reference.match == "partial":
+        raise SqlError("0A000", "MATCH PARTIAL not yet implemented", position=node.position or None)
+    schema = environment.draft.catalog.objects[table.schema]
+    assert isinstance(schema, Schema)
+    # PostgreSQL looks the table up by name again, which requires USAGE on its schema.
+    environment.context.principal.require_schema(schema, "U")
+    found = names.require_relation(environment, reference.relation)
+    if not isinstance(found, Table) or isinstance(found, MaterializedView):
+        raise SqlError("42809", f'referenced relation "{found.name}" is not a table')
+    _check_persistence(table, found)
+    if node.not_valid and not fresh and table.partition_key is not None:
+        raise SqlError(
+            "42809",
+            f'cannot add NOT VALID foreign key on partitioned table "{table.name}" referencing relation "{found.name}"',
+            detail="This feature is not yet supported on partitioned tables.",
+        )
+    columns = [_foreign_column(table, name) for name in node.columns]
+    index, referenced = _referenced_key(environment, found, reference.columns)
+    if len(columns) != len(referenced):
+        raise SqlError(
+            "42830",
+            "number of referencing and referenced columns for foreign key disagree",
+        )
+    _require_references(environment, found, referenced)
+    name = node.name
+    if name is None:
+        name = names.choose_name(
+            table.name,
+            names.index_name_addition(column.name for column in columns),
+            "fkey",
+            lambda candidate: constraint_is_taken(environment, table, candidate),
+        )
+    for column in columns:
+        _check_generated_action(column, reference)
+    _check_types(environment, name, columns, referenced)
+    on_delete_columns: list[int] = []
+    for column_name in reference.on_delete_columns:
+        column = _foreign_column(table, column_name)
+        if column.number not in [item.number for item in columns]:
+            raise SqlError(
+                "42P10",
+                f'column "{column_name}" referenced in ON DELETE SET action must be part of foreign key',
+            )
+        if column.number not in on_delete_columns:
+            on_delete_columns.append(column.number)
+    constraint = Constraint(
+        oid=environment.draft.new_oid(table.oid),
+        name=name,
+        kind="f",
+        columns=tuple(column.number for column in columns),
+        index=index.oid,
+        foreign_table=found.oid,
+        foreign_columns=tuple(column.number for column in referenced),
+        on_update=_ACTIONS[reference.on_update],
+        on_delete=_ACTIONS[reference.on_delete],
+        on_delete_columns=tuple(on_delete_columns),
+        match_full=reference.match == "full",
+        deferrable=node.deferrable,
+        initially_deferred=node.initially_deferred,
+        validated=fresh or not node.not_valid,
+    )
+    changed = with_constraint(table, constraint)
+    if found.oid == table.oid:
+        changed = referenced_by(changed, table.oid)
+        environment.draft.put(changed)
+    else:
+        environment.draft.put(changed, referenced_by(found, table.oid))
+    yield from begin_enforcing(environment, changed, constraint, validates=not fresh and not node.not_valid)
+
+
+def begin_enforcing(environment: DdlEnvironment, table: Table, constraint: Constraint, *, validates: bool) -> Work:
+    """Make the writers of the table that a new foreign key references check it. Raise 23503 if validation fails."""
+    draft = environment.draft
+    for referenced in subtree(draft.catalog, draft.catalog.table(constraint.foreign_table)):
+        draft.hold(referenced)
+    if validates:
+        yield from table_rewrite.validate_foreign_key(environment, table, constraint, is_new=True)
+
+
+def _check_persistence(table: Table, referenced: Table) -> None:
+    """Raise 42P16 if the persistence (temporary, unlogged, permanent) of the two tables is incompatible.
+
+    Referenced rows must not be able to disappear while the referencing rows remain.
+    """
+    if is_temporary(table.oid):
+        if not is_temporary(referenced.oid):
+            raise SqlError("42P16", "constraints on temporary tables may reference only temporary tables")
+    elif table.unlogged:
+        if is_temporary(referenced.oid):
+            raise SqlError("42P16", "constraints on unlogged tables may reference only permanent or unlogged tables")
+    elif is_temporary(referenced.oid) or referenced.unlogged:
+        raise SqlError("42P16", "constraints on permanent tables may reference only permanent tables")
+
+
+def _require_references(environment: DdlEnvironment, table: Table, columns: Sequence[Column]) -> None:
+    """Raise 42501 unless the current role has REFERENCES on the table or on each of the columns."""
+    principal = environment.context.principal
+    if "x" not in principal.relation_privileges(table) and not all(
+        "x" in principal.column_privileges(table, column.number) for column in columns
+    ):
+        raise denied("table", table.name)
+
+
+def referenced_by(table: Table, other: int) -> Table:
+    """Return the table with a note that the table with OID `other` has a foreign key to it."""
+    if other in table.referenced_by:
+        return table
+    return msgspec.structs.replace(table, referenced_by=(*table.referenced_by, other))
+
+
+def without_reference(environment: DdlEnvironment, table: Table, referenced_oid: int) -> None:
+    """Remove `table` from the referenced table's `referenced_by` after one of its foreign keys is dropped.
+
+    The entry is kept if another foreign key of `table` references the same table.
+    """
+    current = environment.draft.catalog.objects.get(referenced_oid)
+    if not isinstance(current, Table):
+        return
+    still = environment.draft.catalog.objects.get(table.oid)
+    if isinstance(still, Table) and any(
+        constraint.kind == "f" and constraint.foreign_table == referenced_oid for constraint in still.constraints
+    ):
+        return
+    environment.draft.put(
+        msgspec.structs.replace(current, referenced_by=tuple(oid for oid in current.referenced_by if oid != table.oid))
+    )
+
+
+def _foreign_column(table: Table, name: str) -> Column:
+    column = names.find_column(table, name)
+    if column is None:
+        raise SqlError("42703", f'column "{name}" referenced in foreign key constraint does not exist')
+    return column
+
+
+def _check_generated_action(column: Column, reference: ast.ForeignKey) -> None:
+    if not column.generated:
+        return
+    for event, action in (("ON UPDATE", reference.on_update), ("ON DELETE", reference.on_delete)):
+        refused = ("cascade", "set null", "set default") if event == "ON UPDATE" else ("set null", "set default")
+        if action in refused:
+            raise SqlError("42601", f"invalid {event} action for foreign key constraint containing generated column")
+
+
+def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str]) -> tuple[Index, list[Column]]:
+    """Return (unique index, columns) for the referenced columns. An empty list means the primary key."""
+    catalog = environment.draft.catalog
+    if not columns:
+        key = table.primary_key
+        if key is None:
+            raise SqlError("42704", f'there is no primary key for referenced table "{table.name}"')
+        return catalog.index(key.index), [table.columns[number - 1] for number in key.columns]
+    referenced = [_foreign_column(table, name) for name in columns]
+    numbers = [column.number for column in referenced]
+    if len(set(numbers)) != len(numbers):
+        raise SqlError("42830", "foreign key referenced-columns list must not contain duplicates")
+    deferrable = False
+    for index in catalog.indexes_of(table):
+        parts = [part.number for part in index.key]
+        is_usable = index.unique and index.valid and index.predicate is None
+        if not is_usable or 0 in parts or sorted(parts) != sorted(numbers):
+            continue
+        if not index.immediate:
+            deferrable = True
+            continue
+        return index, referenced
+    if deferrable:
+        raise SqlError("55000", f'cannot use a deferrable unique constraint for referenced table "{table.name}"')
+    raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{table.name}"')
+
+
+def _check_types(environment: DdlEnvironment, name: str, columns: list[Column], referenced: list[Column]) -> None:
+    types = Types(environment.draft.catalog)
+    for column, target in zip(columns, referenced, strict=True):
+        mine, theirs = types.plain(column.type), types.plain(target.type)
+        if mine == theirs or operator_named("=", theirs, mine) is not None:
+            continue
+        cast = cast_between(mine, theirs)
+        if cast is not None and cast.context == "i":
+            continue
+        raise SqlError(
+            "42804",
+            f'foreign key constraint "{name}" cannot be implemented',
+            detail=f'Key columns "{column.name}" and "{target.name}" are of incompatible types: '
+            f"{types.name(column.type)} and {types.name(target.type)}.",
+        )
+
+
+def check_reference_types(environment: DdlEnvironment, table: Table, column: Column) -> list[tuple[int, Constraint]]:
+    """Return (referencing table OID, constraint) for each foreign key that involves the column.
+
+    Raises:
+        SqlError: 42804 if the column's new type is incompatible with one of these foreign keys.
+    """
+    catalog = environment.draft.catalog
+    found: list[tuple[int, Constraint]] = []
+    for oid in {table.oid, *table.referenced_by}:
+        child = table if oid == table.oid else catalog.table(oid)
+        for constraint in child.constraints:
+            if constraint.kind != "f":
+                continue
+            parent = table if constraint.foreign_table == table.oid else catalog.table(constraint.foreign_table)
+            if (child is table and column.number in constraint.columns) or (
+                parent is table and column.number in constraint.foreign_columns
+            ):
+                _check_types(
+                    environment,
+                    constraint.name,
+                    [child.columns[number - 1] for number in constraint.columns],
+                    [parent.columns[number - 1] for number in constraint.foreign_columns],
+                )
+                found.append((oid, constraint))
+    return found

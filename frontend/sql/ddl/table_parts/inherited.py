@@ -1,0 +1,269 @@
+"""What partitions inherit from their table: copies of its columns, indexes and constraints.
+
+Each partition has its own copy of an index or constraint, whose `parent` field names the original. Row writers, index
+builds and `boreal verify` therefore treat a partition like any table. An equivalent index or constraint that the
+partition already has becomes the copy.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from frontend.errors import SqlError
+from frontend.sql.ddl import names
+from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.table_parts import constraints, indexes, table_rewrite
+from frontend.sql.deparse.stored_text import comparable
+from frontend.sql.parser import ast
+from frontend.transaction.transaction import make_readable
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column, Constraint, Index, Relation, Table
+from storage.catalog.partitions import column_numbers, partitions_of
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment, Work
+
+
+def column_copy(column: Column, number: int) -> Column:
+    """Return a partition's copy of a column. Identity, privileges, comments and planner settings are not inherited."""
+    return replace(
+        column, number=number, identity="", sequence=0, missing=None, comment=None, acl=None, statistics_target=-1,
+        options={},
+    )  # fmt: skip
+
+
+def inherit_all(environment: DdlEnvironment, parent_oid: int, child_oid: int, *, fresh: bool) -> Work:
+    """Give a new partition the indexes and constraints of its parent. `fresh` means that it has no rows."""
+    catalog = environment.draft.catalog
+    parent = catalog.table(parent_oid)
+    for index in catalog.indexes_of(parent):
+        yield from _inherit_index(environment, index, child_oid, fresh, needs_valid=True)
+    for constraint in parent.constraints:
+        if constraint.kind in "cf":
+            yield from _inherit_constraint(environment, parent, constraint, child_oid, fresh)
+
+
+def to_partitions(environment: DdlEnvironment, oid: int, added: Index | Constraint) -> Work:
+    """Give every partition of the table with this OID a new index or constraint of that table."""
+    parent = environment.draft.catalog.table(oid)
+    if isinstance(added, Constraint) and added.kind not in "cf":
+        added = environment.draft.catalog.index(added.index)
+    for partition in parent.partitions:
+        if isinstance(added, Index):
+            yield from _inherit_index(environment, added, partition.table, False)
+        else:
+            yield from _inherit_constraint(environment, parent, added, partition.table, False)
+
+
+def _owner(table: Table, index: Index) -> Constraint | None:
+    return next((each for each in table.constraints if each.oid == index.constraint), None)
+
+
+def with_replaced(table: Table, constraint: Constraint) -> Table:
+    """Return the table with a new version of one of its constraints."""
+    return replace(
+        table, constraints=tuple([constraint if each.oid == constraint.oid else each for each in table.constraints])
+    )
+
+
+# ── indexes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _renumbered(parent: Table, index: Index, child: Table) -> Index:
+    numbers = column_numbers(parent, child)
+    key = tuple([replace(part, number=numbers.get(part.number, 0)) for part in index.key])
+    return replace(index, key=key, include=tuple([numbers[number] for number in index.include]))
+
+
+def _is_equivalent(catalog: Catalog, wanted: Index, found: Index) -> bool:
+    """Check whether two indexes of one table have the same entries and enforce the same rule."""
+
+    def described(index: Index) -> object:
+        key = [replace(part, expression=comparable(catalog, part.expression)) for part in index.key]
+        fields = (index.method, index.include, index.unique, index.nulls_not_distinct, index.operators)
+        return key, comparable(catalog, index.predicate), fields
+
+    return described(wanted) == described(found)
+
+
+def _inherit_index(
+    environment: DdlEnvironment, index: Index, child_oid: int, fresh: bool, *, needs_valid: bool = False
+) -> Work:
+    draft = environment.draft
+    parent, child = draft.catalog.table(index.table), draft.catalog.table(child_oid)
+    wanted, owner = _renumbered(parent, index, child), _owner(parent, index)
+    for found in draft.catalog.indexes_of(child):
+        has_owner = owner is None or (
+            found.constraint and (found.primary, found.immediate) == (index.primary, index.immediate)
+        )
+        if (
+            (found.valid or not needs_valid)
+            and not found.parent
+            and has_owner
+            and _is_equivalent(draft.catalog, wanted, found)
+        ):
+            _link(environment, index, found)
+            while not found.valid and (above := draft.catalog.index(found.oid).parent):
+                found = replace(draft.catalog.index(above), valid=False)
+                draft.put(found)
+            return
+    if index.primary and child.primary_key is not None:
+        raise SqlError("42P16", f'multiple primary keys for table "{child.name}" are not allowed')
+    elements = [
+        indexes.element_of(child.columns[part.number - 1].name)
+        if part.expression is None
+        else ast.IndexElement(expression=expressions.stored(environment, part.expression))
+        for part in wanted.key
+    ]
+    including = [indexes.element_of(child.columns[number - 1].name) for number in wanted.include]
+    label = "pkey" if index.primary else "idx" if owner is None else "key"
+    copy = replace(
+        wanted,
+        constraint=0 if owner is None else draft.new_oid(child_oid),
+        oid=draft.new_oid(child_oid),
+        name=indexes.choose_index_name(environment, child, elements, including, label),
+        version=0,
+        owner=child.owner,
+        comment=None,
+        schema=child.schema,
+        table=child_oid,
+        index_id=child.next_index_id,
+        holds_rows=False,
+        primary_added_later=index.primary,
+        valid=True,
+        parent=index.oid,
+    )
+    for _ in make_readable(environment.transaction):  # the statement reads one partition after writing another
+        yield []
+    if owner is not None:
+        columns = tuple([part.number for part in copy.key])
+        own = replace(
+            owner, oid=copy.constraint, name=copy.name, columns=columns, index=copy.oid, comment=None, parent=owner.oid
+        )
+        yield from constraints.install_key(environment, child, copy, own, fresh)
+    else:
+        child = indexes.attach(environment, child, copy)
+        if not fresh:
+            yield from table_rewrite.build_index(environment, child, copy)
+    yield from to_partitions(environment, child_oid, copy)
+
+
+def _link(environment: DdlEnvironment, index: Index, found: Index) -> None:
+    """Attach a partition's index, and its constraint if there is one, to those of the partitioned table."""
+    child = environment.draft.catalog.table(found.table)
+    environment.draft.put(replace(found, parent=index.oid))
+    if index.constraint and (owner := _owner(child, found)) is not None:
+        environment.draft.put(with_replaced(child, replace(owner, parent=index.constraint)))
+
+
+def attach_index(environment: DdlEnvironment, index: Index, found: Relation) -> None:
+    """Execute ALTER INDEX … ATTACH PARTITION. The index becomes valid when every partition has a valid one."""
+    catalog = environment.draft.catalog
+    parent = catalog.table(index.table)
+    if parent.partition_key is None:
+        raise SqlError("42P17", f'index "{index.name}" is not partitioned')
+    if not isinstance(found, Index):
+        raise SqlError("42P17", f'"{found.name}" is not an index')
+    child = catalog.table(found.table)
+    for is_wrong, code, detail in (
+        (
+            any(other.parent == index.oid and other is not found for other in catalog.indexes_of(child)),
+            "55000",
+            f'Another index is already attached for partition "{child.name}".',
+        ),
+        (found.parent not in (0, index.oid), "55000", f'Index "{found.name}" is already attached to another index.'),
+        (
+            child.parent != parent.oid,
+            "55000",
+            f'Index "{found.name}" is not an index on any partition of table "{parent.name}".',
+        ),
+        (
+            child.parent == parent.oid and not _is_equivalent(catalog, _renumbered(parent, index, child), found),
+            "42P17",
+            "The index definitions do not match.",
+        ),
+        (
+            index.constraint and not found.constraint,
+            "42P17",
+            f'The index "{index.name}" belongs to a constraint in table "{parent.name}" but no constraint exists for '
+            f'index "{found.name}".',
+        ),
+        (found.valid and index.immediate != found.immediate, "42P17", "The index definitions do not match."),
+    ):
+        if is_wrong:
+            message = f'cannot attach index "{found.name}" as a partition of index "{index.name}"'
+            raise SqlError(code, message, detail=detail)
+    environment.draft.hold(parent)
+    _link(environment, index, found)
+    _validate_if_complete(environment, index.oid)
+
+
+def _validate_if_complete(environment: DdlEnvironment, oid: int) -> None:
+    catalog = environment.draft.catalog
+    index = catalog.index(oid)
+    children = partitions_of(catalog, catalog.table(index.table))
+    if all(any(each.parent == oid and each.valid for each in catalog.indexes_of(child)) for child in children):
+        environment.draft.put(replace(index, valid=True))
+        if index.parent:
+            _validate_if_complete(environment, index.parent)
+
+
+# ── checks and foreign keys ─────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _inherit_constraint(
+    environment: DdlEnvironment, parent: Table, constraint: Constraint, child_oid: int, fresh: bool
+) -> Work:
+    draft = environment.draft
+    child = draft.catalog.table(child_oid)
+    numbers = column_numbers(parent, child)
+    columns = [numbers[number] for number in constraint.columns]
+    wanted = replace(
+        constraint,
+        columns=tuple(sorted(columns) if constraint.kind == "c" else columns),
+        on_delete_columns=tuple([numbers[number] for number in constraint.on_delete_columns]),
+        validated=constraint.validated or fresh,
+        comment=None,
+        parent=constraint.oid,
+    )
+    found = _equivalent_constraint(draft.catalog, child, wanted)
+    if found is not None:
+        draft.put(with_replaced(child, replace(found, parent=constraint.oid)))
+        return
+    name = wanted.name
+    if any(each.name == name for each in child.constraints):
+        addition = names.index_name_addition(child.columns[number - 1].name for number in columns)
+        name = names.choose_name(
+            child.name, addition, "fkey", lambda each: constraints.constraint_is_taken(environment, child, each)
+        )
+    copy = replace(wanted, oid=draft.new_oid(child_oid), name=name)
+    draft.put(constraints.with_constraint(child, copy))
+    if copy.kind == "f":
+        draft.put(constraints.referenced_by(draft.catalog.table(copy.foreign_table), child_oid))
+        child = draft.catalog.table(child_oid)
+        yield from constraints.begin_enforcing(environment, child, copy, validates=copy.validated and not fresh)
+    elif copy.validated and not fresh:
+        yield from table_rewrite.validate_constraint(environment, draft.catalog.table(child_oid), copy)
+    yield from to_partitions(environment, child_oid, copy)
+
+
+def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -> Constraint | None:
+    """Return the partition's own constraint that can serve as `wanted`. Checks are matched by name."""
+    for found in child.constraints:
+        if wanted.kind == "f":
+            same = replace(
+                found, oid=wanted.oid, name=wanted.name, index=wanted.index, comment=None, parent=wanted.parent
+            )
+            if not found.parent and same == wanted:
+                return found
+        elif found.name == wanted.name:
+            conflict = f'constraint "{found.name}" conflicts with %s constraint on child table "{child.name}"'
+            if comparable(catalog, found.expression) != comparable(catalog, wanted.expression):
+                message = f'child table "{child.name}" has different definition for check constraint "{found.name}"'
+                raise SqlError("42804", message)
+            if found.no_inherit or (wanted.validated and not found.validated):
+                raise SqlError("42P17", conflict.replace("%s", "non-inherited" if found.no_inherit else "NOT VALID"))
+            return found
+    return None

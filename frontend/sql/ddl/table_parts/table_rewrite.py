@@ -1,0 +1,576 @@
+"""DDL operations on rows: building indexes, validating constraints and rewriting tables.
+
+Each operation scans the table in time slices, as the transaction sees it, including its own uncommitted rows. The
+scanned key range is added to the ranges that COMMIT checks (`ReadSet.ranges`); otherwise a row that another
+transaction commits after the snapshot would be missed. Such a commit makes the DDL transaction fail with 40001, and
+neither transaction waits. In the opposite order, a transaction that was planned against the old table definition
+depends on its version and fails with OC001. A new foreign key also locks the rows that it references.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+
+from frontend.access.privileges import may_reveal_values
+from frontend.errors import SqlError
+from frontend.evaluation.context import steps_as
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH
+from frontend.sql.binder.write_targets import bind_own_target, new_row_ids
+from frontend.sql.compiler.foreign_keys import PendingCheck, parent_finder, prefetch_checks
+from frontend.sql.compiler.row_writer import RowWriter, value_text
+from frontend.sql.ddl import names
+from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.table_parts.sorted_writes import DuplicateKey, SortedWrites
+from frontend.sql.deparse.stored_text import key_names
+from frontend.sql.executor.entry_lists import EntryLists
+from frontend.sql.executor.key_types import in_parent_types
+from frontend.sql.plan.required_privileges import check_functions
+from frontend.sql.system_catalog import registry
+from frontend.transaction.transaction import KEY_SHARE, make_readable
+from frontend.transaction.write_buffer import ENTRY_PUT, MOVED
+from frontend.types.registry import type_by_oid
+from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
+from storage.catalog.partitions import leaves
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
+from storage.mvcc.derived_indexes import first_step
+from storage.optimizations import ENABLED
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.sql.compiler.row_writer import NewWrite, Scanner
+    from frontend.sql.ddl.environment import Batch, DdlEnvironment, Work
+    from frontend.transaction.transaction import Transaction
+
+CHUNK_ROWS = 256
+PRESENT_MAX = 100_000
+"""Maximum number of referenced keys that foreign key validation caches as present."""
+PARENT_LOCKS_MAX = 1000
+"""Maximum number of referenced rows that the validation of a new foreign key locks."""
+
+Row = list[Any]
+Pause = TypeVar("Pause")
+Result = TypeVar("Result")
+
+_kind = itemgetter(2)
+
+
+def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
+    """Return a writer for rows of the table, as defined after this transaction's uncommitted DDL."""
+    binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
+    binding.view_depth = 1  # Stored names need no USAGE on their schemas.
+    target = bind_own_target(binding, table, new_row_ids(Query(binding), table))
+    check_functions(environment.context, binding.functions)
+    return RowWriter(target)
+
+
+class RowSink:
+    """Inserts complete rows into a table that this transaction has created.
+
+    Attributes:
+        count: The number of rows inserted.
+    """
+
+    def __init__(self, environment: DdlEnvironment, table: Table) -> None:
+        self._environment = environment
+        self._writer = table_writer(environment, table)
+        self._tables = frozenset([table.oid])
+        self.count = 0
+
+    def __enter__(self) -> RowSink:
+        """Keep the functions that compute the rows from changing the table's definition."""
+        self._transaction = self._environment.transaction
+        self._transaction.tables_in_use += (self._tables,)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._transaction.stop_using(self._tables)
+
+    def insert(self, row: Row) -> None:
+        """Insert one row, given as a list of values in attribute order."""
+        self._writer.insert(self._environment.transaction, row, self._environment.context)
+        self.count += 1
+
+    def insert_many(self, rows: Sequence[Sequence[Any]]) -> None:
+        """Insert a batch of a few hundred rows, for callers that need not know which row caused an error."""
+        environment = self._environment
+        self.count += self._writer.insert_many(environment.transaction, [*map(list, rows)], environment.context)
+
+
+def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Yield all rows of the table in chunks of (key, encoded row). Concurrent writes conflict at COMMIT."""
+    transaction = environment.transaction
+    names.require_unused(environment, table, "rebuild or validate")
+    assert not transaction.buffer.write_only, "a write-only statement tried to read its own writes"
+    scan = transaction.scan(*_exclude_writes(transaction, table))
+    while not scan.done:
+        yield scan.fetch(CHUNK_ROWS)
+
+
+def _exclude_writes(transaction: Transaction, table: Table) -> tuple[bytes, bytes]:
+    """Make COMMIT fail if the table has been written since the snapshot, and return the key range of its rows."""
+    low = keys.prefix(table.storage, 0)
+    rows = low, keys.successor(low)
+    if rows not in transaction.reads.ranges:
+        transaction.reads.ranges.append(rows)
+    return rows
+
+
+def table_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, Row]]]:
+    """Yield all rows of the table in chunks of (key, decoded row). Concurrent writes conflict at COMMIT."""
+    decode = table_decoder(table.columns)
+    for pairs in _stored_rows(environment, table):
+        yield [(key, decode(value)) for key, value in pairs]
+
+
+_YIELD: Batch = []
+
+
+# ── indexes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
+    """Write the entries of a new index for all existing rows, unless the storage views can derive them.
+
+    Raises:
+        SqlError: 23505 for duplicate keys in a unique index, 23502 for a NULL in a primary key.
+    """
+    first = first_step(table, index) if _may_derive(environment, table, index) else None
+    if first is not None:
+        names.require_unused(environment, table, "rebuild or validate")
+        _exclude_writes(environment.transaction, table)
+        if (yield from environment.derive_index(first)):
+            return
+    yield from as_owner(environment, table, _build_index(environment, table, index))
+
+
+def _may_derive(environment: DdlEnvironment, table: Table, index: Index) -> bool:
+    is_rewritten_next = index.primary and not ENABLED.late_keys
+    is_journaled = not (is_temporary(table.oid) or environment.context.is_rollback_only)
+    return ENABLED.derived_indexes and is_journaled and not is_rewritten_next
+
+
+def as_owner(
+    environment: DdlEnvironment, table: Table, work: Generator[Pause, None, Result]
+) -> Generator[Pause, None, Result]:
+    """Run work on a table as its owner, so that the owner's functions do not get a maintainer's privileges."""
+    context = environment.context
+    with context.settings_undone():
+        return (yield from steps_as(context, table.owner, work, restricted=True))
+
+
+def _build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
+    writes = SortedWrites(
+        environment.transaction,
+        # Otherwise the entries are read again below.
+        is_unread=(index.exclusive or not index.unique) and not index.operators and not is_temporary(table.oid),
+        may_collide=index.unique,
+    )
+    scanner = table_writer(environment, table).scanner(index.oid)
+    nulls: list[bytes] = []  # The first row with a NULL in the primary key.
+
+    def scan(transaction: Transaction, pairs: list[tuple[bytes, bytes]], context: Context) -> list[NewWrite]:
+        found = scanner(transaction, pairs, context)
+        if index.primary and not nulls and ENTRY_PUT in map(_kind, found):
+            nulls.append(pairs[[*map(_kind, found)].index(ENTRY_PUT)][1])
+        return found
+
+    yield from _write_scanned(environment, table, table, scan, writes)
+    yield from _check_distinct(environment, table, index)
+    if nulls:  # Checked last, because PostgreSQL reports duplicates first.
+        row = table_decoder(table.columns)(nulls[0])
+        number = min([part.number for part in index.key if row[part.number - 1] is None])
+        raise contains_null(environment, table, table.columns[number - 1])
+
+
+def _write_scanned(
+    environment: DdlEnvironment, before: Table, after: Table, scan: Scanner, writes: SortedWrites
+) -> Work:
+    """Scan `before` and write the output of `scan`: the entries of a new index of `after`, or all its rows."""
+    transaction, context = environment.transaction, environment.context
+    try:
+        for pairs in _stored_rows(environment, before):
+            for _ in writes.add(scan(transaction, pairs, context)):
+                yield _YIELD
+            yield _YIELD
+        for _ in writes.write():
+            yield _YIELD
+    except DuplicateKey as duplicate:
+        key, value, _ = duplicate.write
+        indexes = environment.draft.catalog.indexes_of(after)
+        index = next(
+            index for index in indexes if keys.prefix(after.storage, index.index_id) == key[: keys.PREFIX_LENGTH]
+        )
+        row_key = keys.prefix(after.storage, 0) + value
+        stored = value if index.holds_rows else duplicate.others.get(row_key) or transaction.get(row_key)
+        raise not_unique(environment, after, index, table_decoder(after.columns)(stored or b"")) from None
+    finally:
+        writes.close()
+
+
+def _check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
+    """Check a deferrable unique (23505) or exclusion (23P01) constraint, whose entries do not collide on write."""
+    if index.operators:
+        for _ in make_readable(environment.transaction):
+            yield _YIELD
+        exclusion = table_writer(environment, table).exclusions[index.oid]
+        for chunk in table_rows(environment, table):
+            for row_key, stored in chunk:
+                exclusion.validate(environment.transaction, stored, environment.context, row_key)
+                yield _YIELD
+    if index.exclusive or not index.unique:
+        return
+    transaction, decode = environment.transaction, table_decoder(table.columns)
+    low = keys.prefix(table.storage, index.index_id)
+    scan = transaction.scan(low, keys.successor(low))
+    last = b""
+    while not scan.done:
+        for entry, suffix in scan.fetch(CHUNK_ROWS):
+            key = entry[: -len(suffix)]
+            if key == last:
+                row = decode(transaction.get(keys.prefix(table.storage, 0) + suffix) or b"")
+                if index.nulls_not_distinct or all(row[part.number - 1] is not None for part in index.key):
+                    raise not_unique(environment, table, index, row)
+            last = key
+        yield _YIELD
+
+
+def entries_maker(
+    environment: DdlEnvironment, table: Table, index: Index
+) -> Callable[[Row, bytes], list[tuple[bytes, bytes, bool]]]:
+    """Return a function that maps (row, row key) to the row's index entries as (key, value, is_unique)."""
+    writer, context = table_writer(environment, table), environment.context
+    if index.structure == "none":
+        return lambda row, key: []
+    if index.is_inverted:
+        items_of = writer.items_maker(index.oid)
+        return lambda row, key: [(entry, key[keys.PREFIX_LENGTH :], False) for entry in items_of(row, key, context)]
+    entry_of = writer.entry_maker(index.oid)
+
+    def entries(row: Row, key: bytes) -> list[tuple[bytes, bytes, bool]]:
+        entry = entry_of(row, key, context)
+        return [] if entry is None else [entry]
+
+    return entries
+
+
+def writes_maker(
+    environment: DdlEnvironment, table: Table, index: Index
+) -> Callable[[Row, bytes], list[tuple[bytes, bytes, bool]]]:
+    """Return a function like that of `entries_maker`, which adds the row's entry list if the index has such lists."""
+    entries_of = entries_maker(environment, table, index)
+    if not index.has_entry_lists:
+        return entries_of
+    lists = EntryLists(table.storage, index)
+
+    def writes(row: Row, key: bytes) -> list[tuple[bytes, bytes, bool]]:
+        entries = entries_of(row, key)
+        is_unique = any(unique for _, _, unique in entries)
+        listed = lists.writes(key[keys.PREFIX_LENGTH :], [entry for entry, _, _ in entries], is_unique)
+        return [*entries, *[(list_key, value, False) for list_key, value, _ in listed]]
+
+    return writes
+
+
+def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> str:
+    """Format the row's key in an index as error messages do: `(a, lower(b))=(1, x)`."""
+    texts: list[str] = []
+    expression_texts = [part.expression for part in index.key if part.expression is not None]
+    computed = (
+        iter(expressions.row_function(environment, expression_texts, table)(row)) if expression_texts else iter(())
+    )
+    for part in index.key:
+        if part.expression is None:
+            value = row[part.number - 1]
+        else:
+            value = next(computed)
+        texts.append(value_text(part.type, value, environment.context))
+    return f"({key_names(environment.draft.catalog, table, index.key)})=({', '.join(texts)})"
+
+
+def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:
+    """Build error 23505 for a row whose key in a new unique index is duplicated."""
+    is_shown = may_reveal_values(environment.context.principal, table, [part.number for part in index.key])
+    return SqlError(
+        "23505",
+        f'could not create unique index "{index.name}"',
+        detail=f"Key {index_key_text(environment, table, index, row)} is duplicated."
+        if is_shown
+        else "Duplicate keys exist.",
+        schema=names.schema_of(environment, table).name,
+        table=table.name,
+        constraint=index.name,
+    )
+
+
+# ── rewriting ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: bool = False) -> Table:
+    """Return the table record with a new storage id (key prefix) that has no rows, for `rewrite_rows` to fill.
+
+    CDC consumers treat the rewritten rows as the rows they already have. If this transaction has changed some rows of
+    the table, `Table.generation` is incremented instead, which tells them that the contents were replaced.
+
+    Args:
+        only_moves: PostgreSQL would not rewrite the table for this operation, so an index whose build failed stays
+            invalid.
+    """
+    low = keys.prefix(table.storage, 0)
+    writes = environment.transaction.writes
+    changed = any(kind != MOVED and key.startswith(low) for key, (_, kind) in writes.items())
+    storage = environment.draft.new_storage_id(table.oid)
+    _complete_indexes(environment, table, only_moves)
+    return msgspec.structs.replace(table, storage=storage, generation=table.generation + changed)
+
+
+def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table] | tuple[Table, Index]:
+    """Return the catalog records that store a table's rows under its primary key, if it has one.
+
+    The result is (table, primary key index), or only (table,) if the index does not change. The table must have new,
+    empty storage. The caller writes the records with `CatalogDraft.put`.
+    """
+    if table.primary_key is None or table.row_key:
+        return (table,)
+    if not ENABLED.clustered_keys:  # The caller may have released the index id for reuse.
+        return (msgspec.structs.replace(table, next_index_id=table.next_index_id + 1),)
+    index = environment.draft.catalog.index(table.primary_key.index)
+    return (
+        msgspec.structs.replace(table, row_key=table.primary_key.columns),
+        msgspec.structs.replace(index, index_id=0, holds_rows=True, primary_added_later=False),
+    )
+
+
+def release_row_key(environment: DdlEnvironment, before: Table) -> Work:
+    """Move a table's rows to new storage under hidden row ids, if the primary key that held them has been dropped."""
+    current = environment.draft.catalog.objects.get(before.oid)
+    if isinstance(current, Table) and current.row_key and current.primary_key is None:
+        environment.context.principal.require_owner(current)  # The rewrite runs functions as the owner.
+        changed = msgspec.structs.replace(in_new_storage(environment, current, only_moves=True), row_key=())
+        environment.draft.put(changed)
+        yield from rewrite_rows(environment, msgspec.structs.replace(before, indexes=()), changed)
+
+
+def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:
+    """Rewrite a table whose primary key is a separate index, so that its rows are stored under that key."""
+    records = under_primary_key(environment, in_new_storage(environment, table, only_moves=True))
+    environment.draft.put(*records)
+    yield from rewrite_rows(environment, table, records[0])
+
+
+def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool) -> None:
+    """Mark the table's unfinished indexes as valid, because the rewrite writes all their entries.
+
+    With `only_kept`, mark only the indexes that writers maintain.
+    """
+    catalog = environment.draft.catalog
+    indexes = [catalog.objects.get(oid) for oid in table.indexes if table.partition_key is None]
+    unfinished = [index for index in indexes if isinstance(index, Index) and not index.valid]
+    if only_kept:
+        unfinished = [index for index in unfinished if index.is_maintained]
+    environment.draft.put(*[msgspec.structs.replace(index, valid=True, immediate=True) for index in unfinished])
+
+
+def rewrite_rows(
+    environment: DdlEnvironment, before: Table, after: Table, transform: Callable[[Row], Row] | None = None
+) -> Work:
+    """Copy every row of `before` into `after`, which has a new storage id, and write all index entries.
+
+    `transform` is part of the statement, and runs as the current role. Everything else runs as the table's owner.
+    """
+    writer, role = table_writer(environment, after), environment.context.role_oid
+    return as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role))
+
+
+def _rewrite_rows(
+    environment: DdlEnvironment,
+    before: Table,
+    after: Table,
+    writer: RowWriter,
+    transform: Callable[[Row], Row] | None,
+    role: int,
+) -> Work:
+    transaction, context = environment.transaction, environment.context
+    if transform is None:
+        # If two rows collide in a secondary unique index, one of them is read again. Such rows can exist if that index
+        # was never completed.
+        indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_maintained]
+        is_unread = all(
+            index.exclusive if index.holds_rows else not (index.unique or index.operators) for index in indexes
+        )
+        writes = SortedWrites(transaction, is_unread=is_unread and not is_temporary(after.oid))
+        yield from _write_scanned(environment, before, after, writer.scanner(None), writes)
+        for index in indexes:
+            yield from _check_distinct(environment, after, index)
+        return
+    width = len(after.columns)
+    places = [
+        column.number - 1 for column in after.columns if column.not_null and not column.dropped and not column.generated
+    ]
+    for chunk in table_rows(environment, before):
+        with context.acting_as(role):
+            rows = [transform(row) for _, row in chunk]
+        for row in rows:
+            row.extend([None] * (width - len(row)))
+        null = _first_null(rows, places)
+        try:
+            writer.insert_many(transaction, rows if null is None else rows[: null[0]], context, MOVED)
+        except SqlError as error:
+            raise while_rewriting(error, after) from None
+        if null is not None:
+            raise contains_null(environment, after, after.columns[null[1]])
+        yield _YIELD
+    for index in environment.draft.catalog.indexes_of(after):
+        yield from _check_distinct(environment, after, index)
+
+
+def _first_null(rows: list[Row], places: list[int]) -> tuple[int, int] | None:
+    """Return (row index, column index) of the first NULL in the columns `places`, or None."""
+    for place in places:
+        if any(row[place] is None for row in rows):
+            return min((at, where) for at, row in enumerate(rows) for where in places if row[where] is None)
+    return None
+
+
+def while_rewriting(error: SqlError, table: Table) -> SqlError:
+    """Reword a row writer's error as PostgreSQL reports it for an operation on a whole table."""
+    if error.sqlstate == "23505":
+        error.message = f'could not create unique index "{error.constraint}"'
+        error.args = (error.message,)
+        error.detail = (error.detail or "").replace("already exists.", "is duplicated.")
+    elif error.sqlstate == "23514":
+        error.message = f'check constraint "{error.constraint}" of relation "{table.name}" is violated by some row'
+        error.args = (error.message,)
+        error.detail = None
+    return error
+
+
+# ── checking ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def contains_null(environment: DdlEnvironment, table: Table, column: Column) -> SqlError:
+    """Build error 23502 for a column that contains NULL and is being made NOT NULL."""
+    return SqlError(
+        "23502",
+        f'column "{column.name}" of relation "{table.name}" contains null values',
+        schema=names.schema_of(environment, table).name,
+        table=table.name,
+        column=column.name,
+    )
+
+
+def is_empty(environment: DdlEnvironment, table: Table) -> Generator[Batch, None, bool]:
+    """Check whether the table has no rows."""
+    for pairs in _stored_rows(environment, table):
+        if pairs:
+            return False
+        yield _YIELD
+    return True
+
+
+def require_empty(environment: DdlEnvironment, table: Table, column: Column) -> Work:
+    """Raise 23502 if the table has rows, which would have no value for the new NOT NULL column."""
+    if not (yield from is_empty(environment, table)):
+        raise contains_null(environment, table, column)
+
+
+def validate_not_null(environment: DdlEnvironment, table: Table, *columns: Column) -> Work:
+    """Raise 23502 if a row has NULL in one of the columns."""
+    places = [column.number - 1 for column in columns]
+    for chunk in table_rows(environment, table) if columns else ():
+        null = _first_null([row for _, row in chunk], places)
+        if null is not None:
+            raise contains_null(environment, table, table.columns[null[1]])
+        yield _YIELD
+
+
+def validate_constraint(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
+    """Raise 23514 or 23503 if a row violates the CHECK or foreign key constraint. Yield after each chunk of rows."""
+    return (validate_check if constraint.kind == "c" else validate_foreign_key)(environment, table, constraint)
+
+
+def validate_check(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
+    """Raise 23514 if a row violates the CHECK constraint."""
+    assert constraint.expression is not None
+    compute = expressions.row_function(environment, [constraint.expression], table)
+    for chunk in table_rows(environment, table):
+        for _, row in chunk:
+            if compute(row)[0] is False:
+                raise SqlError(
+                    "23514",
+                    f'check constraint "{constraint.name}" of relation "{table.name}" is violated by some row',
+                    schema=names.schema_of(environment, table).name,
+                    table=table.name,
+                    constraint=constraint.name,
+                )
+        yield _YIELD
+
+
+def validate_foreign_key(
+    environment: DdlEnvironment, table: Table, constraint: Constraint, *, is_new: bool = False
+) -> Work:
+    """Raise 23503 if a row violates the foreign key.
+
+    Args:
+        is_new: Other transactions do not enforce the key yet, so this one must conflict with those that remove a
+            referenced row. It locks such rows. Beyond `PARENT_LOCKS_MAX`, it conflicts with any write to their table.
+    """
+    catalog, transaction = environment.draft.catalog, environment.transaction
+    parent = catalog.table(constraint.foreign_table)
+    locks_left = PARENT_LOCKS_MAX if is_new else 0
+    finder = parent_finder(catalog, parent, constraint)
+    places = [number - 1 for number in constraint.columns]
+    present: set[tuple[Any, ...]] = set()
+    hashable = not any(type_by_oid(table.columns[place].type).element for place in places)
+    for chunk in table_rows(environment, table):
+        referencing = [tuple([row[place] for place in places]) for _, row in chunk]
+        if transaction.store.is_remote:
+            unknown = [values for values in referencing if not (hashable and values in present)]
+            checks = [PendingCheck(table, constraint, b"", values, False) for values in unknown]
+            prefetch_checks(transaction, environment.context, checks, catalog)
+        for values in referencing:
+            if hashable and values in present:
+                continue
+            if None in values:
+                if constraint.match_full and any(value is not None for value in values):
+                    raise _violates(
+                        environment,
+                        table,
+                        constraint,
+                        "MATCH FULL does not allow mixing of null and nonnull key values.",
+                    )
+                continue
+            wanted = in_parent_types(table, parent, constraint, values, environment.context)
+            if wanted is None or (key := finder.find(transaction, wanted)) is None:
+                labels = ", ".join(table.columns[place].name for place in places)
+                texts = ", ".join(
+                    value_text(table.columns[place].type, value, environment.context)
+                    for place, value in zip(places, values, strict=True)
+                )
+                may_reveal = may_reveal_values(environment.context.principal, table, constraint.columns)
+                shown = f"Key ({labels})=({texts})" if may_reveal else "Key"
+                raise _violates(environment, table, constraint, f'{shown} is not present in table "{parent.name}".')
+            if locks_left:
+                transaction.lock(key, KEY_SHARE)
+                locks_left -= 1
+                for leaf in () if locks_left else leaves(catalog, parent):
+                    _exclude_writes(transaction, leaf)
+            if hashable and len(present) < PRESENT_MAX:
+                present.add(values)
+        yield _YIELD
+
+
+def _violates(environment: DdlEnvironment, table: Table, constraint: Constraint, detail: str) -> SqlError:
+    return SqlError(
+        "23503",
+        f'insert or update on table "{table.name}" violates foreign key constraint "{constraint.name}"',
+        detail=detail,
+        schema=names.schema_of(environment, table).name,
+        table=table.name,
+        constraint=constraint.name,
+    )

@@ -1,0 +1,1 @@
+"""DDL for tables and views, and for their indexes, policies and statistics."""

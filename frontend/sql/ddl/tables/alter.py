@@ -1,0 +1,349 @@
+"""ALTER TABLE, INDEX, VIEW and SEQUENCE: a statement is a list of actions, executed in PostgreSQL's order.
+
+PostgreSQL sorts the actions into passes (drops first, then type changes, then additions, then constraints), so that
+`ADD COLUMN a …, DROP COLUMN b` has the same effect in either order. `_PASS` maps each action to its pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from frontend.access.acl import owned_by
+from frontend.access.privileges import Principal
+from frontend.builtin.lookup import may_call_routine
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.types import Types
+from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
+from frontend.sql.ddl.dependencies import DropTarget, Removal
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.routines import triggers
+from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.table_parts import constraints, index_jobs, table_rewrite
+from frontend.sql.ddl.tables import alter_columns, alter_partitioned, partitions, policies, storage_options
+from frontend.sql.ddl.tables.views import put_view
+from frontend.sql.parser import ast
+from frontend.types import oids
+from storage.catalog.objects import (
+    CatalogObject,
+    Constraint,
+    Index,
+    MaterializedView,
+    Relation,
+    Sequence,
+    Table,
+    View,
+    is_temporary,
+)
+from storage.catalog.partitions import subtree
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
+
+    Action = ast.AlterTableAction
+    Handler = Callable[[DdlEnvironment, int, Action], Work]
+
+# The relation kinds that each action applies to.
+_TABLE = (Table,)
+_APPLIES: dict[str, tuple[type[Relation], ...]] = {
+    "set default": (Table, View),
+    "drop default": (Table, View),
+    "owner": (Table, View, Sequence),
+    "set options": (Table, View, Index),
+    "reset options": (Table, View, Index),
+    "set statistics": (Table, Index),
+    "set logged": (Table, Sequence),
+    "set unlogged": (Table, Sequence),
+    "set tablespace": (Table, Index),
+    "attach partition": (Table, Index),
+}
+
+_OF_MATERIALIZED_VIEWS = frozenset(
+    (
+        "set statistics", "set column options", "reset column options", "set storage", "set compression", "cluster on",
+        "set without cluster", "set tablespace", "set options", "reset options", "owner",
+    )
+)  # fmt: skip
+
+# The name of each action in error messages.
+_ACTION_NAMES = {
+    "add column": "ADD COLUMN",
+    "drop column": "DROP COLUMN",
+    "alter column type": "ALTER COLUMN ... SET DATA TYPE",
+    "set default": "ALTER COLUMN ... SET DEFAULT",
+    "drop default": "ALTER COLUMN ... DROP DEFAULT",
+    "set not null": "ALTER COLUMN ... SET NOT NULL",
+    "drop not null": "ALTER COLUMN ... DROP NOT NULL",
+    "drop expression": "ALTER COLUMN ... DROP EXPRESSION",
+    "add identity": "ALTER COLUMN ... ADD IDENTITY",
+    "set identity": "ALTER COLUMN ... SET",
+    "drop identity": "ALTER COLUMN ... DROP IDENTITY",
+    "set statistics": "ALTER COLUMN ... SET STATISTICS",
+    "add constraint": "ADD CONSTRAINT",
+    "drop constraint": "DROP CONSTRAINT",
+    "validate constraint": "VALIDATE CONSTRAINT",
+    "alter constraint": "ALTER CONSTRAINT",
+    "owner": "OWNER TO",
+    "set options": "SET",
+    "reset options": "RESET",
+}
+
+_PASS = {
+    "drop column": 0,
+    "drop constraint": 0,
+    "drop not null": 0,
+    "drop expression": 0,
+    "drop identity": 0,
+    "alter column type": 1,
+    "add column": 2,
+    "set not null": 3,
+    "drop default": 0,
+    "set default": 5,
+    "add identity": 5,
+    "add constraint": 5,
+}
+
+# Actions that request a state every table is already in.
+_NO_EFFECT = frozenset({"set without oids"})
+
+
+@executes(ast.AlterTable)
+def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
+    """Execute ALTER TABLE, INDEX, VIEW, MATERIALIZED VIEW or SEQUENCE with a list of actions."""
+    tag = f"ALTER {node.kind.upper()}"
+    if node.kind == "foreign table":
+        raise SqlError("42P01", f'relation "{names.written(node.relation)}" does not exist')
+    found = names.find_relation(environment, node.relation)
+    if found is None:
+        if not node.if_exists:
+            raise names.missing_relation(environment, node.relation)
+        environment.context.notice("00000", f'relation "{node.relation.name}" does not exist, skipping')
+        return tag
+    names.require_owner(environment, found)
+    _check_kind(node, found)
+    if isinstance(found, Table):
+        names.require_no_pending(environment, found, "ALTER TABLE")
+    for action in node.actions:
+        _check_applies(found, action)
+    of_types = [action for action in node.actions if action.kind == "alter column type"]
+    for action in sorted(node.actions, key=lambda action: _PASS.get(action.kind, 6)):
+        if isinstance(found, Table) and (found.parent or found.partition_key):
+            if node.asynchronous and found.partition_key:
+                raise unsupported("ALTER TABLE ASYNC on a partitioned table")
+            apply = partial(_run_one, environment, node)
+            yield from alter_partitioned.run(environment, found.oid, action, apply, only=node.only)
+        elif node.asynchronous:
+            yield from _validate_constraint(environment, found.oid, action, asynchronous=True)
+        elif action.kind != "alter column type":
+            yield from _run(environment, found.oid, action, node)
+        elif action is of_types[0]:
+            assert isinstance(found, Table)
+            yield from alter_columns.alter_types(environment, found, of_types)
+    if isinstance(found, Table) and environment.has_several and any(action.if_exists for action in node.actions):
+        # Later statements rely on the object being absent, even if IF EXISTS dropped nothing.
+        environment.draft.hold(found)
+    return tag
+
+
+def _check_kind(node: ast.AlterTable, found: Relation) -> None:
+    """Raise 42809 if the relation is not of the kind that the statement names. ALTER TABLE accepts all."""
+    kinds = {"index": Index, "view": View, "materialized view": MaterializedView, "sequence": Sequence}
+    wanted = kinds.get(node.kind)
+    if wanted is not None and not isinstance(found, wanted):
+        raise names.not_a(found, node.kind)
+
+
+def _check_applies(found: Relation, action: Action) -> None:
+    if isinstance(found, _APPLIES.get(action.kind, _TABLE)) and (
+        not isinstance(found, MaterializedView) or action.kind in _OF_MATERIALIZED_VIEWS
+    ):
+        return
+    label = _ACTION_NAMES.get(action.kind, action.kind.upper())
+    raise SqlError(
+        "42809",
+        f'ALTER action {label} cannot be performed on relation "{found.name}"',
+        detail=names.unsupported_detail(found),
+    )
+
+
+def _run_one(environment: DdlEnvironment, node: ast.AlterTable, oid: int, action: Action) -> Work:
+    """Run one action on one table of a partition tree. Type changes are not combined into one pass."""
+    if action.kind == "alter column type":
+        return alter_columns.alter_types(environment, environment.draft.catalog.table(oid), [action])
+    if node.asynchronous:
+        return _validate_constraint(environment, oid, action, asynchronous=True)
+    return _run(environment, oid, action, node)
+
+
+def _run(environment: DdlEnvironment, oid: int, action: Action, node: ast.AlterTable) -> Work:
+    handler = _HANDLERS.get(action.kind)
+    if handler is not None:
+        yield from handler(environment, oid, action)
+        return
+    if action.kind in _NO_EFFECT:
+        return
+    if action.kind == "set tablespace" and action.value == "pg_default":
+        return
+    raise unsupported(f"ALTER {node.kind.upper()} … {action.kind.upper()}")
+
+
+# ── constraints ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_constraint(environment: DdlEnvironment, oid: int, action: Action) -> Work:
+    assert action.constraint is not None
+    yield from constraints.add_constraint(environment, oid, action.constraint, fresh=False)
+
+
+def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> Work:
+    table = environment.draft.catalog.table(oid)
+    found = next((item for item in table.constraints if item.name == action.name), None)
+    if (trigger := triggers.constraint_trigger(table, action.name or "")) is not None:
+        owner = f"trigger {trigger.name} on table {table.name}"
+        message = f"cannot drop constraint {action.name} on table {table.name} because {owner} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop {owner} instead.")
+    if found is None:
+        if not action.if_exists:
+            raise SqlError("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
+        environment.context.notice(
+            "00000", f'constraint "{action.name}" of relation "{table.name}" does not exist, skipping'
+        )
+        return
+    tables = subtree(environment.draft.catalog, table)
+    removal = Removal(environment, cascade=action.cascade)
+    removal.add(DropTarget("constraint", oid, found.oid))
+    removal.run()
+    for before in tables:
+        yield from table_rewrite.release_row_key(environment, before)
+
+
+def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action, *, asynchronous: bool = False) -> Work:
+    table = environment.draft.catalog.table(oid)
+    constraint = names.require_constraint(table, action.name or "")
+    if constraint.kind not in "cf":
+        raise SqlError(
+            "42809",
+            f'constraint "{constraint.name}" of relation "{table.name}" is not a foreign key or check constraint',
+        )
+    is_job = asynchronous and not (is_temporary(oid) or environment.context.is_rollback_only)
+    if not constraint.validated and (not is_job or _needs_session(environment, table, constraint)):
+        changed = constraints.with_validated(table, constraint)
+        environment.draft.put(changed)
+        yield from table_rewrite.validate_constraint(environment, changed, constraint)
+    if is_job:  # If the constraint is valid by now, the job only reports that.
+        index_jobs.submit_validation(environment, table, constraint)
+
+
+def _needs_session(environment: DdlEnvironment, table: Table, constraint: Constraint) -> bool:
+    """Check whether a constraint depends on more than the rows, such as the time zone, which a job does not have.
+
+    Raises:
+        SqlError: 42501 if the role may not execute a function that the constraint calls.
+    """
+    if constraint.expression is not None:
+        expressions.row_function(environment, [constraint.expression], table)  # fail before there is a job
+        calls_routine = may_call_routine(environment.draft.catalog, constraint.expression)
+        return calls_routine or not expressions.is_stored_immutable(environment, constraint.expression, table)
+    catalog = environment.draft.catalog
+    parent, types = catalog.table(constraint.foreign_table), Types(catalog)
+    pairs = [
+        {types.plain(table.columns[mine - 1].type), types.plain(parent.columns[theirs - 1].type)}
+        for mine, theirs in zip(constraint.columns, constraint.foreign_columns, strict=True)
+    ]
+    return any(len(pair) == 2 and not pair.isdisjoint((oids.TIMESTAMPTZ, oids.TIMETZ)) for pair in pairs)
+
+
+@as_generator
+def _alter_constraint(environment: DdlEnvironment, oid: int, action: Action) -> None:
+    assert action.constraint is not None
+    table = environment.draft.catalog.table(oid)
+    constraint = names.require_constraint(table, action.constraint.name or "")
+    if constraint.kind != "f":
+        raise SqlError(
+            "42809", f'constraint "{constraint.name}" of relation "{table.name}" is not a foreign key constraint'
+        )
+    changed = msgspec.structs.replace(
+        constraint,
+        deferrable=action.constraint.deferrable,
+        initially_deferred=action.constraint.initially_deferred,
+    )
+    environment.draft.put(
+        msgspec.structs.replace(
+            table, constraints=tuple(changed if item.oid == changed.oid else item for item in table.constraints)
+        )
+    )
+
+
+# ── the relation itself ─────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@as_generator
+def _set_owner(environment: DdlEnvironment, oid: int, action: Action) -> None:
+    assert action.role is not None
+    owner = names.resolve_role(environment, action.role).oid
+    draft = environment.draft
+    relation = draft.catalog.objects[oid]
+    assert isinstance(relation, Table | View | Sequence)
+    if relation.owner == owner:
+        return
+    names.require_settable(environment, owner)
+    if not environment.context.principal.is_superuser:
+        Principal(environment.context.authority, owner).require_schema(names.schema_of(environment, relation), "C")
+    owned = [
+        item for item in draft.catalog.objects.values() if isinstance(item, Sequence) and item.owned_by_table == oid
+    ]
+    changed: list[CatalogObject] = [owned_by(item, owner) for item in (relation, *owned)]
+    if isinstance(relation, Table):
+        changed.extend(owned_by(index, owner) for index in draft.catalog.indexes_of(relation))
+    elif isinstance(relation, Sequence) and relation.owned_by_table:
+        table = draft.catalog.objects[relation.owned_by_table]
+        if table.owner != owner:
+            raise SqlError(
+                "0A000",
+                f'cannot change owner of sequence "{relation.name}"',
+                detail=f'Sequence "{relation.name}" is linked to table "{table.name}".',
+            )
+    draft.put(*changed)
+
+
+@as_generator
+def _set_options(environment: DdlEnvironment, oid: int, action: Action) -> None:
+    relation = environment.draft.catalog.objects[oid]
+    known = VIEW_OPTIONS if isinstance(relation, View) else TABLE_OPTIONS
+    if isinstance(relation, Index):
+        known = INDEX_OPTIONS[relation.method]
+    assert isinstance(relation, Table | View | Index)
+    options = dict(relation.options)
+    if isinstance(relation, View) and relation.check_option:
+        options["check_option"] = relation.check_option
+    if action.kind == "set options":
+        said = checked_options(action.options, known)
+        options = {name: value for name, value in options.items() if name not in said} | said
+    else:
+        for option in action.options:
+            options.pop(option.name if option.namespace is None else f"{option.namespace}.{option.name}", None)
+    if isinstance(relation, View):
+        check_option = options.pop("check_option", "")
+        put_view(environment, msgspec.structs.replace(relation, options=options), check_option)
+    else:
+        environment.draft.put(msgspec.structs.replace(relation, options=options))
+
+
+_HANDLERS: dict[str, Handler] = {
+    **alter_columns.HANDLERS,
+    **partitions.HANDLERS,
+    **policies.HANDLERS,
+    **storage_options.HANDLERS,
+    **triggers.HANDLERS,
+    "add constraint": _add_constraint,
+    "drop constraint": _drop_constraint,
+    "validate constraint": _validate_constraint,
+    "alter constraint": _alter_constraint,
+    "owner": _set_owner,
+    "set options": _set_options,
+    "reset options": _set_options,
+}

@@ -1,0 +1,256 @@
+"""DROP, RENAME, SET SCHEMA and COMMENT for relations, and for their columns and constraints."""
+
+from __future__ import annotations
+
+import msgspec
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment
+from frontend.sql.ddl.kinds import ObjectKind, RecordKind, implements, missing
+from frontend.sql.ddl.routines import triggers
+from frontend.sql.ddl.table_parts.sequences import is_identity
+from frontend.sql.ddl.types import composites
+from frontend.sql.parser import ast
+from frontend.sql.system_catalog import registry
+from storage.catalog.objects import CatalogObject, Index, Relation, Sequence, Table, View, is_temporary
+from storage.catalog.partitions import subtree
+
+
+@implements("table", "view", "materialized view", "index", "sequence")
+class _Relations(RecordKind[Relation]):
+    def find(self, environment: DdlEnvironment, parts: list[str]) -> Relation:
+        names.refuse_system_relation(environment, names.relation_name(parts), "COMMENT")
+        found = names.require_relation(environment, names.relation_name(parts))
+        if found.kind_name != self.keyword:
+            raise names.not_a(found, self.keyword)
+        return found
+
+    def find_droppable(self, environment: DdlEnvironment, parts: list[str], node: ast.Drop) -> Relation:
+        name = names.relation_name(parts)
+        if name.schema is not None and name.schema not in registry.SYSTEM_SCHEMAS:
+            names.find_schema(environment, name.schema)
+        found = names.find_relation(environment, name)
+        if found is None:
+            raise missing(node.kind, [name.name], "42704" if node.kind == "index" else "42P01")
+        actual = found.kind_name
+        if actual != node.kind:
+            raise SqlError(
+                "42809",
+                str(names.not_a(found, node.kind)),
+                hint=f"Use DROP {actual.upper()} to remove {'an' if actual == 'index' else 'a'} {actual}.",
+            )
+        if not environment.context.principal.owns(names.schema_of(environment, found)):
+            names.require_owner(environment, found)
+        _check_droppable(environment, found)
+        if (
+            node.concurrently
+            and isinstance(found, Index)
+            and not is_temporary(found.oid)
+            and environment.draft.catalog.table(found.table).partition_key
+        ):
+            raise SqlError("0A000", f'cannot drop partitioned index "{found.name}" concurrently')
+        return found
+
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        found = _find(environment, node.relation, node.if_exists)
+        if found is None:
+            return
+        names.require_owner(environment, found)
+        environment.context.principal.require_schema(names.schema_of(environment, found), "C")
+        if node.kind not in ("table", found.kind_name):
+            raise names.not_a(found, node.kind)
+        if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
+            raise names.duplicate_relation(node.new_name)
+        if isinstance(found, Table | View):
+            names.require_no_type(environment, found.schema, node.new_name)
+        _move(environment, found, msgspec.structs.replace(found, name=node.new_name))
+
+    def set_schema(self, environment: DdlEnvironment, node: ast.SetSchema) -> None:
+        if node.kind == "index":
+            raise unsupported("ALTER INDEX SET SCHEMA")
+        found = _find(environment, node.relation, node.if_exists)
+        if found is None:
+            return
+        names.require_owner(environment, found)
+        if node.kind not in ("table", found.kind_name):
+            raise names.not_a(found, node.kind)
+        if isinstance(found, Index):
+            raise SqlError(
+                "42809", f'"{found.name}" is not a table, view, materialized view, sequence, or foreign table'
+            )
+        if isinstance(found, Sequence) and found.owned_by_table:
+            raise SqlError(
+                "0A000",
+                "cannot move an owned sequence into another schema",
+                detail=f'Sequence "{found.name}" is linked to table '
+                f'"{environment.draft.catalog.objects[found.owned_by_table].name}".',
+            )
+        schema = names.find_schema(environment, node.schema)
+        environment.context.principal.require_schema(schema, "C")
+        if found.schema == schema.oid:
+            return
+        if is_temporary(schema.oid) or is_temporary(found.oid):
+            raise SqlError("0A000", "cannot move objects into or out of temporary schemas")
+        moving: list[Relation] = [found]  # A table's indexes and owned sequences move with it.
+        if isinstance(found, Table):
+            moving.extend(environment.draft.catalog.indexes_of(found))
+        objects = environment.draft.catalog.objects.values()
+        moving += [item for item in objects if isinstance(item, Sequence) and item.owned_by_table == found.oid]
+        for item in moving:
+            if environment.draft.catalog.relation(schema.oid, item.name) is not None:
+                raise SqlError("42P07", f'relation "{item.name}" already exists in schema "{schema.name}"')
+        for item in moving:
+            current = environment.draft.catalog.objects[item.oid]
+            assert isinstance(current, Relation)
+            _move(environment, current, msgspec.structs.replace(current, schema=schema.oid))
+
+
+def _find(environment: DdlEnvironment, name: ast.RelationName | None, if_exists: bool) -> Relation | None:
+    assert name is not None
+    found = names.find_relation(environment, name)
+    if found is None:
+        if not if_exists:
+            raise names.missing_relation(environment, name)
+        environment.context.notice("00000", f'relation "{name.name}" does not exist, skipping')
+    return found
+
+
+def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> None:
+    """Change a relation's name or schema. The constraint of an index gets the same name."""
+    draft = environment.draft
+    if isinstance(before, Index) and before.constraint:
+        draft.put(_with_constraint_name(draft.catalog.table(before.table), before.constraint, after.name))
+    draft.put(after)
+
+
+def _check_droppable(environment: DdlEnvironment, found: Relation) -> None:
+    """Raise 2BP01 for a relation that is part of an extension, an index, a constraint or an identity column."""
+    catalog = environment.draft.catalog
+    for extension in catalog.extensions.values():
+        if found.oid in extension.relations:
+            message = f"cannot drop view {found.name} because extension {extension.name} requires it"
+            raise SqlError("2BP01", message, hint=f"You can drop extension {extension.name} instead.")
+    if isinstance(found, Index) and found.parent:
+        parent = catalog.index(found.parent).name
+        message = f"cannot drop index {found.name} because index {parent} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop index {parent} instead.")
+    if isinstance(found, Index) and found.constraint:
+        table = catalog.table(found.table)
+        raise SqlError(
+            "2BP01",
+            f"cannot drop index {found.name} because constraint {found.name} on table {table.name} requires it",
+            hint=f"You can drop constraint {found.name} on table {table.name} instead.",
+        )
+    if isinstance(found, Sequence) and is_identity(environment, found):
+        table = catalog.table(found.owned_by_table)
+        column = table.columns[found.owned_by_column - 1].name
+        raise SqlError(
+            "2BP01",
+            f"cannot drop sequence {found.name} because column {column} of table {table.name} requires it",
+            hint=f"You can drop column {column} of table {table.name} instead.",
+        )
+
+
+@implements("column")
+class _Columns(ObjectKind):
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        found = _find(environment, node.relation, node.if_exists)
+        if found is None:
+            return
+        if not isinstance(found, Table | View):
+            detail = names.unsupported_detail(found)
+            raise SqlError("42809", f'cannot rename columns of relation "{found.name}"', detail=detail)
+        names.require_owner(environment, found)
+        old = node.object or ""
+        column = names.find_column(found, old)
+        if column is None:
+            raise SqlError("42703", f'column "{old}" does not exist')
+        if names.find_column(found, node.new_name) is not None:
+            raise SqlError("42701", f'column "{node.new_name}" of relation "{found.name}" already exists')
+        if isinstance(found, Table) and found.parent:
+            raise SqlError("42P16", f'cannot rename inherited column "{old}"')
+        if isinstance(found, Table) and found.partitions and node.only:
+            raise SqlError("42P16", f'inherited column "{old}" must be renamed in child tables too')
+        for relation in subtree(environment.draft.catalog, found) if isinstance(found, Table) else [found]:
+            names.require_owner(environment, relation)
+            columns, column = list(relation.columns), names.require_column(relation, old)
+            columns[column.number - 1] = msgspec.structs.replace(column, name=node.new_name)
+            environment.draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
+
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        if len(node.names) < 2:
+            raise SqlError("42601", "column name must be qualified")
+        composite = composites.find_composite(environment, node.names[:-1])
+        if composite is not None:
+            names.require_owner(environment, composite)
+            environment.draft.put(composites.with_comment(composite, node.names[-1], node.text))
+            return
+        names.refuse_system_relation(environment, names.relation_name(node.names[:-1]), "COMMENT")
+        found = names.require_relation(environment, names.relation_name(node.names[:-1]))
+        names.require_owner_of_part(environment, found)
+        if not isinstance(found, Table | View):
+            raise SqlError("42809", f'cannot set comment on relation "{found.name}"')
+        column = names.require_column(found, node.names[-1])
+        columns = list(found.columns)
+        columns[column.number - 1] = msgspec.structs.replace(column, comment=node.text)
+        environment.draft.put(msgspec.structs.replace(found, columns=tuple(columns)))
+
+
+@implements("constraint")
+class _Constraints(ObjectKind):
+    def rename(self, environment: DdlEnvironment, node: ast.Rename) -> None:
+        found = _find(environment, node.relation, node.if_exists)
+        if found is None:
+            return
+        if not isinstance(found, Table):
+            raise names.not_a(found, "table")
+        names.require_owner(environment, found)
+        old = node.object or ""
+        constraint = next((item for item in found.all_constraints if item.name == old), None)
+        if constraint is None:
+            raise SqlError("42704", f'constraint "{old}" for table "{found.name}" does not exist')
+        if any(item.name == node.new_name for item in found.all_constraints):
+            raise SqlError("42710", f'constraint "{node.new_name}" for relation "{found.name}" already exists')
+        if triggers.change_constraint(environment, found, old, name=node.new_name):
+            return
+        changes: dict[int, CatalogObject] = {found.oid: _with_constraint_name(found, constraint.oid, node.new_name)}
+        if constraint.kind == "c" and constraint.parent:
+            raise SqlError("42P16", f'cannot rename inherited constraint "{old}"')
+        for child in subtree(environment.draft.catalog, found)[1:] if constraint.kind == "c" else ():
+            if node.only:
+                raise SqlError("42P16", f'inherited constraint "{old}" must be renamed in child tables too')
+            names.require_owner(environment, child)
+            if any(item.name == node.new_name for item in child.constraints):
+                raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
+            changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
+        if constraint.kind in "pux":
+            if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
+                raise names.duplicate_relation(node.new_name)
+            index = environment.draft.catalog.index(constraint.index)
+            changes[index.oid] = msgspec.structs.replace(index, name=node.new_name)
+        environment.draft.apply(changes)
+
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        table = names.require_table(environment, names.relation_name(node.names[:-1]))
+        names.require_owner_of_part(environment, table)
+        if triggers.change_constraint(environment, table, node.names[-1], comment=node.text):
+            return
+        constraint = next((item for item in table.constraints if item.name == node.names[-1]), None)
+        if constraint is None:
+            raise SqlError("42704", f'constraint "{node.names[-1]}" for table "{table.name}" does not exist')
+        changed = msgspec.structs.replace(constraint, comment=node.text)
+        environment.draft.put(
+            msgspec.structs.replace(
+                table,
+                constraints=tuple(changed if item.oid == constraint.oid else item for item in table.constraints),
+            )
+        )
+
+
+def _with_constraint_name(table: Table, oid: int, name: str) -> Table:
+    renamed = [
+        msgspec.structs.replace(constraint, name=name) if constraint.oid == oid else constraint
+        for constraint in table.constraints
+    ]
+    return msgspec.structs.replace(table, constraints=tuple(sorted(renamed, key=lambda item: item.name)))

@@ -1,0 +1,390 @@
+"""CREATE TABLE, from column definitions, LIKE, PARTITION OF, or AS query.
+
+The table is put into the draft without constraints as soon as its columns are known. Each constraint is then added by
+the same function that ALTER TABLE uses. Expressions are bound after all columns exist.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.types import Types
+from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import TABLE_OPTIONS, checked_options, without_oids
+from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.grants.default_privileges import initial_acl
+from frontend.sql.ddl.kinds import KINDS
+from frontend.sql.ddl.table_parts import constraints, indexes, partition_keys
+from frontend.sql.ddl.table_parts.columns import (
+    COLUMNS_MAX,
+    DefinedColumn,
+    define_column,
+    derived_collation,
+    stored_copy,
+    table_constraints,
+    with_default,
+)
+from frontend.sql.ddl.table_parts.sequences import owned_sequence
+from frontend.sql.ddl.table_parts.table_rewrite import RowSink
+from frontend.sql.ddl.tables import partitions
+from frontend.sql.executor.state import Sleep
+from frontend.sql.parser import ast
+from frontend.types import oids
+from frontend.types.collations import with_version
+from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence as Items
+
+    from frontend.sql.ddl.environment import DdlEnvironment, QueryRun, Steps
+    from frontend.sql.plan import logical
+
+
+@executes(ast.CreateTable)
+def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
+    """Execute CREATE TABLE or CREATE TABLE AS. The latter returns the command tag "SELECT <row count>"."""
+    _refuse(node)
+    run = None if node.query is None else environment.run_query(node.query)
+    schema = names.creation_schema(environment, node.relation, node.persistence)
+    if node.on_commit is not None and not is_temporary(schema.oid):
+        raise SqlError("42P16", "ON COMMIT can only be used on temporary tables")
+    if environment.draft.catalog.relation(schema.oid, node.relation.name) is not None:
+        if not node.if_not_exists:
+            raise names.duplicate_relation(node.relation.name)
+        environment.context.notice("42P07", f'relation "{node.relation.name}" already exists, skipping')
+        return "CREATE TABLE" if node.query is None else "CREATE TABLE AS"
+    names.require_no_type(environment, schema.oid, node.relation.name)
+    draft = environment.draft
+    oid = draft.new_oid(schema.oid)
+    owner = names.current_role_oid(environment)
+    table = Table(
+        oid=oid,
+        name=node.relation.name,
+        schema=schema.oid,
+        owner=owner,
+        acl=initial_acl(draft.catalog, "r", owner, schema.oid),
+        storage=0,
+        columns=(),
+        type=draft.new_oid(schema.oid),
+        array_type=draft.new_oid(schema.oid),
+        options=checked_options(without_oids(node.options), TABLE_OPTIONS),
+        unlogged=node.persistence == "unlogged",
+        on_commit="" if node.on_commit in (None, "preserve rows") else node.on_commit,
+    )
+    draft.rely_on(schema.oid)
+    if run is not None:
+        return (yield from _create_table_as(environment, table, node, run))
+    yield from _define(environment, table, node)
+    return "CREATE TABLE"
+
+
+def _refuse(node: ast.CreateTable) -> None:
+    if node.inherits and node.partition_by is not None:
+        raise SqlError("42P17", "cannot create partitioned table as inheritance child")
+    if node.inherits:
+        raise unsupported("table inheritance")
+    if node.partition_by is not None and node.query is not None:
+        raise SqlError("42601", 'syntax error at or near "AS"')
+    if node.partition_by is not None and node.options:
+        raise SqlError(
+            "42809",
+            "cannot specify storage parameters for a partitioned table",
+            hint="Specify storage parameters for its leaf partitions instead.",
+        )
+    if node.of_type is not None:
+        raise unsupported("CREATE TABLE OF")
+    if node.method not in (None, "heap"):
+        raise SqlError("42704", f'access method "{node.method}" does not exist')
+    if node.tablespace not in (None, "pg_default"):
+        raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+
+
+def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) -> Steps:
+    draft = environment.draft
+    defined: list[DefinedColumn] = []
+    wanted: list[ast.Constraint] = []
+    likes: list[tuple[ast.TableLike, Table | View, dict[int, int]]] = []
+    reserved: list[Sequence] = []
+    elements = node.elements
+    parent = None if node.partition_of is None else partitions.parent_of_new(environment, node.partition_of, table)
+    if parent is not None:
+        options = [element for element in elements if isinstance(element, ast.ColumnDefinition)]
+        elements = [element for element in elements if isinstance(element, ast.Constraint)]
+        defined = partitions.inherited_columns(environment, parent, table, options)
+        wanted = [constraint for column in defined for constraint in column.constraints]
+    for element in elements:
+        number = len(defined) + 1
+        if isinstance(element, ast.ColumnDefinition):
+            column = define_column(environment, table, element, number)
+            if column.sequence is not None:
+                reserved.append(column.sequence)
+                draft.put(column.sequence)  # Reserve the name, so that the next generated name avoids it.
+            defined.append(column)
+            wanted.extend(column.constraints)
+        elif isinstance(element, ast.TableLike):
+            source, copied, mapping = _like_columns(environment, table, element, number)
+            for column in copied:
+                if column.sequence is not None:
+                    draft.put(column.sequence)
+            defined.extend(copied)
+            likes.append((element, source, mapping))
+        else:
+            wanted.append(element)
+    _check_columns(defined)
+    keys = sum(1 for item in wanted if item.kind == "primary key") + sum(
+        "indexes" in like.including and isinstance(source, Table) and source.primary_key is not None
+        for like, source, _ in likes
+    )
+    if keys > 1:
+        raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
+    table = msgspec.structs.replace(
+        table, storage=draft.new_storage_id(table.oid), columns=tuple(item.column for item in defined)
+    )
+    bound = tuple(
+        with_default(environment, table, item.column, item.default) if item.default is not None else item.column
+        for item in defined
+    )
+    table = msgspec.structs.replace(table, columns=bound)
+    key = None if node.partition_by is None else partition_keys.partition_key(environment, table, node.partition_by)
+    draft.put(msgspec.structs.replace(table, partition_key=key))
+    if parent is not None and node.partition_bound is not None:
+        yield from partitions.attach(environment, parent.oid, table.oid, node.partition_bound, fresh=True)
+    references = [
+        item for item in wanted if item.kind == "foreign key"
+    ]  # Added last: a foreign key may reference this table by a key that LIKE copies.
+    for item in _without_repeated_keys(table_constraints([item for item in wanted if item.kind != "foreign key"])):
+        yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
+    for like, source, mapping in likes:
+        yield from _like_constraints(environment, table.oid, like, source, mapping)
+    for item in references:
+        yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
+    return "CREATE TABLE"
+
+
+def _without_repeated_keys(wanted: Iterable[ast.Constraint]) -> list[ast.Constraint]:
+    """Leave out each UNIQUE that repeats an earlier key, as PostgreSQL does. A key without a name takes its name."""
+    kept: dict[object, ast.Constraint] = {}
+    for place, item in enumerate(wanted):
+        rule = tuple(item.columns), tuple(item.including), item.nulls_distinct, item.deferrable, item.initially_deferred
+        key = rule if item.kind in ("primary key", "unique") and item.index is None else place
+        first = kept.get(key, item)
+        kept[key] = msgspec.structs.replace(first, name=first.name or item.name)
+    return list(kept.values())
+
+
+def _check_columns(defined: list[DefinedColumn]) -> None:
+    if len(defined) > COLUMNS_MAX:
+        raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
+    seen: set[str] = set()
+    for item in defined:
+        if item.column.name in seen:
+            raise SqlError("42701", f'column "{item.column.name}" specified more than once')
+        seen.add(item.column.name)
+
+
+# ── LIKE ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _like_columns(
+    environment: DdlEnvironment, table: Table, node: ast.TableLike, number: int
+) -> tuple[Table | View, list[DefinedColumn], dict[int, int]]:
+    names.refuse_system_relation(environment, node.relation, "LIKE")
+    source = names.require_relation(environment, node.relation)
+    if not isinstance(source, Table | View):
+        raise SqlError(
+            "42809",
+            f'relation "{source.name}" is invalid in LIKE clause',
+            detail=names.unsupported_detail(source),
+            position=node.position or None,
+        )
+    environment.context.principal.require_relation(source, "r")
+    copied: list[DefinedColumn] = []
+    mapping: dict[int, int] = {}
+    for column in source.columns:
+        if column.dropped:
+            continue
+        mapping[column.number] = number
+        keeps_default = (
+            "generated" in node.including if column.generated else "defaults" in node.including
+        ) and column.default is not None
+        new = Column(
+            number=number,
+            name=column.name,
+            type=column.type,
+            typmod=column.typmod,
+            collation=column.collation,
+            not_null=column.not_null,
+            default=column.default if keeps_default else None,
+            generated=column.generated and keeps_default,
+            comment=column.comment if "comments" in node.including else None,
+            stored=column.stored if "storage" in node.including else "",
+            compressed=column.compressed if "compression" in node.including else "",
+        )
+        sequence: Sequence | None = None
+        if column.identity and "identity" in node.including:
+            old = environment.draft.catalog.objects[column.sequence]
+            assert isinstance(old, Sequence)
+            fresh = owned_sequence(environment, table, column.name, number, column.type)
+            sequence = msgspec.structs.replace(
+                fresh,
+                start=old.start,
+                increment=old.increment,
+                minimum=old.minimum,
+                maximum=old.maximum,
+                cache=old.cache,
+                cycle=old.cycle,
+            )
+            new = msgspec.structs.replace(new, identity=column.identity, sequence=sequence.oid)
+        copied.append(DefinedColumn(stored_copy(environment, new), sequence, None, []))
+        number += 1
+    return source, copied, mapping
+
+
+@as_generator
+def _like_constraints(
+    environment: DdlEnvironment,
+    table_oid: int,
+    node: ast.TableLike,
+    source: Table | View,
+    mapping: dict[int, int],
+) -> str:
+    """Copy the checks, keys and indexes that LIKE includes."""
+    if isinstance(source, View):
+        return ""
+    draft = environment.draft
+    with_comments = "comments" in node.including
+    if "constraints" in node.including:
+        for constraint in source.constraints:
+            if constraint.kind != "c":
+                continue
+            copied = msgspec.structs.replace(
+                constraint,
+                oid=draft.new_oid(table_oid),
+                columns=tuple(mapping[number] for number in constraint.columns),
+                comment=constraint.comment if with_comments else None,
+                parent=0,
+            )
+            draft.put(constraints.with_constraint(draft.catalog.table(table_oid), copied))
+    for kind in [kind for kind in KINDS.values() if kind.keyword in node.including]:
+        kind.copy_like(environment, source.oid, draft.catalog.table(table_oid), mapping, with_comments=with_comments)
+    if "indexes" in node.including:
+        for index in draft.catalog.indexes_of(source):
+            owner = next((item for item in source.constraints if item.oid == index.constraint), None)
+            _copy_index(environment, draft.catalog.table(table_oid), index, owner, mapping, with_comments)
+    return ""
+
+
+def _copy_index(
+    environment: DdlEnvironment,
+    table: Table,
+    index: Index,
+    owner: Constraint | None,
+    mapping: dict[int, int],
+    with_comments: bool,
+) -> None:
+    draft = environment.draft
+    numbers = tuple(mapping[part.number] if part.number else 0 for part in index.key)
+    elements = [
+        indexes.element_of(table.columns[number - 1].name)
+        if part.expression is None
+        else ast.IndexElement(expression=stored_expression(draft.catalog, part.expression))
+        for part, number in zip(index.key, numbers, strict=True)
+    ]
+    including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]
+    label = "pkey" if index.primary else "excl" if index.operators else "key" if owner is not None else "idx"
+    name = indexes.choose_index_name(environment, table, elements, including, label)
+    constraint_oid = draft.new_oid(table.oid) if owner is not None else 0
+    parts: list[KeyPart] = [
+        msgspec.structs.replace(part, number=number, locale=part.locale and with_version(part.locale))
+        for part, number in zip(index.key, numbers, strict=True)
+    ]
+    copied = msgspec.structs.replace(
+        index,
+        oid=draft.new_oid(table.oid),
+        name=name,
+        owner=table.owner,
+        schema=table.schema,
+        table=table.oid,
+        index_id=0 if index.primary else table.next_index_id,
+        holds_rows=index.primary,
+        primary_added_later=False,
+        key=tuple(parts),
+        include=tuple(mapping[number] for number in index.include),
+        constraint=constraint_oid,
+        comment=index.comment if with_comments else None,
+        version=0,
+        acl=None,
+        valid=True,
+        parent=0,
+        immediate=index.immediate or not index.valid,
+    )
+    if owner is not None:
+        constraint = msgspec.structs.replace(
+            owner,
+            oid=constraint_oid,
+            name=name,
+            columns=tuple([mapping[number] for number in owner.columns]),
+            index=copied.oid,
+            comment=None,
+            parent=0,
+        )
+        table = constraints.with_constraint(table, constraint)
+    if index.primary:
+        marked = tuple(
+            msgspec.structs.replace(column, not_null=True) if column.number in numbers else column
+            for column in table.columns
+        )
+        table = msgspec.structs.replace(table, row_key=numbers, columns=marked)
+    indexes.attach(environment, table, copied)
+
+
+# ── AS query ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def query_columns(
+    environment: DdlEnvironment, written: Items[str], produced: Items[logical.Column]
+) -> tuple[Column, ...]:
+    """Return the columns of a table that holds a query's result.
+
+    Args:
+        written: Column names given in the statement, which apply to the leading columns.
+    """
+    if len(written) > len(produced):
+        raise SqlError("42601", "too many column names were specified")
+    columns: list[Column] = []
+    types = Types(environment.draft.catalog)
+    for place, source in enumerate(produced):
+        name = written[place] if place < len(written) else source.name
+        type_oid = oids.TEXT if source.type == oids.UNKNOWN else source.type
+        if types.fact(type_oid).kind == "p":
+            raise SqlError("42P16", f'column "{name}" has pseudo-type {types.name(type_oid)}')
+        if any(column.name == name for column in columns):
+            raise SqlError("42701", f'column "{name}" specified more than once')
+        message = f'no collation was derived for column "{name}" with collatable type {types.name(type_oid)}'
+        collation = derived_collation(environment, source, message)
+        column = Column(number=place + 1, name=name, type=type_oid, typmod=source.typmod, collation=collation)
+        columns.append(stored_copy(environment, column))
+    if len(columns) > COLUMNS_MAX:
+        raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
+    return tuple(columns)
+
+
+def _create_table_as(environment: DdlEnvironment, table: Table, node: ast.CreateTable, run: QueryRun) -> Steps:
+    columns = query_columns(environment, node.columns, run.columns)
+    table = msgspec.structs.replace(table, storage=environment.draft.new_storage_id(table.oid), columns=columns)
+    environment.draft.put(table)
+    if not node.with_data:
+        return "CREATE TABLE AS"
+    with RowSink(environment, table) as sink:
+        for batch in run.batches:
+            if isinstance(batch, Sleep):
+                yield batch
+                continue
+            sink.insert_many(list(batch))
+            yield []
+    return f"SELECT {sink.count}"

@@ -1,0 +1,1 @@
+"""DDL for types, collations and text search objects."""

@@ -1,0 +1,262 @@
+"""CREATE DOMAIN and ALTER DOMAIN.
+
+A domain's constraints are stored in its catalog record and compiled by `frontend/sql/compiler/domains.py`. A new
+constraint is validated against every column of the domain and of domains based on it. A statement planned earlier
+depends on the old version of the domain and gets a schema conflict (OC001).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.stored_expressions import bind_expression
+from frontend.sql.binder.types import POLYMORPHIC, Types
+from frontend.sql.compiler.domains import constraint_test, domains_of, value_row
+from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.grants.default_privileges import initial_acl
+from frontend.sql.ddl.kinds import ObjectKind, implements
+from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.stored.canonical import Word, canonical_text
+from frontend.sql.ddl.table_parts import table_rewrite
+from frontend.sql.ddl.table_parts.columns import refuse_unstorable, require_usage, resolve_collation
+from frontend.sql.ddl.types.user_types import require_free_name, require_type
+from frontend.sql.parser import ast
+from frontend.sql.system_catalog import registry
+from storage.catalog import type_oids
+from storage.catalog.objects import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
+    from frontend.sql.parser.ast import Expression
+
+
+@executes(ast.CreateDomain)
+def create_domain(environment: DdlEnvironment, node: ast.CreateDomain) -> Steps:
+    """Execute CREATE DOMAIN."""
+    yield from ()
+    draft, types = environment.draft, Types(environment.draft.catalog)
+    name = names.relation_name(node.names)
+    schema = names.creation_schema(environment, name)
+    require_free_name(environment, schema.oid, name.name)
+    base, typmod = types.resolve(node.type, environment.context.search_path)
+    fact = types.fact(base)
+    if fact.kind == "p" or base in POLYMORPHIC:
+        raise SqlError("42804", f'"{types.name(base)}" is not a valid base type for a domain')
+    refuse_unstorable(types, base, node.type.position)
+    require_usage(environment, types, base)
+    try:
+        oid = draft.new_type_oid(base)
+    except KeyError:
+        raise unsupported(f"a domain over type {types.name(base)}") from None
+    owner = names.current_role_oid(environment)
+    domain = Domain(
+        oid=oid,
+        name=name.name,
+        schema=schema.oid,
+        owner=owner,
+        acl=initial_acl(draft.catalog, "T", owner, schema.oid),
+        type=base,
+        typmod=typmod,
+        collation=resolve_collation(environment, base, node.collation),
+    )
+    draft.put(domain)
+    draft.rely_on(schema.oid, type_oids.element_of(base) or base)
+    draft.put(_with_constraints(environment, domain, node.constraints))
+    return "CREATE DOMAIN"
+
+
+def _with_constraints(environment: DdlEnvironment, domain: Domain, constraints: list[ast.Constraint]) -> Domain:
+    nullable = None
+    has_default = False
+    for constraint in constraints:
+        match constraint.kind:
+            case "null" | "not null":
+                wanted = constraint.kind == "null"
+                if nullable not in (None, wanted):
+                    raise SqlError("42601", "conflicting NULL/NOT NULL constraints")
+                nullable = wanted
+                domain = msgspec.structs.replace(domain, not_null=not wanted)
+            case "default":
+                if has_default:
+                    raise SqlError("42601", "multiple default expressions")
+                has_default = True
+                domain = msgspec.structs.replace(
+                    domain, default=_default_text(environment, domain, constraint.expression)
+                )
+            case "check":
+                if constraint.no_inherit:
+                    raise SqlError("42P17", "check constraints for domains cannot be marked NO INHERIT")
+                domain = _with_check(environment, domain, constraint)
+            case "unique" | "primary key" | "exclusion":
+                raise SqlError("42601", f"{constraint.kind} constraints not possible for domains")
+            case "foreign key":
+                raise SqlError("42601", "foreign key constraints not possible for domains")
+            case _:
+                raise SqlError("0A000", "specifying GENERATED not supported for domains")
+    return domain
+
+
+def _default_text(environment: DdlEnvironment, domain: Domain, node: Expression | None) -> str | None:
+    if node is None:
+        return None
+    column = Column(number=1, name=domain.name, type=domain.type, typmod=domain.typmod, collation=domain.collation)
+    bound = expressions.bind_default(environment, node, column)
+    return None if bound.is_null else bound.text
+
+
+def _with_check(environment: DdlEnvironment, domain: Domain, node: ast.Constraint) -> Domain:
+    assert node.expression is not None
+    catalog, context = environment.draft.catalog, environment.context
+    taken = {constraint.name for constraint in domain.constraints}
+    if node.name in taken:
+        raise SqlError("42710", f'constraint "{node.name}" for domain "{domain.name}" already exists')
+    bound = bind_expression(
+        node.expression, catalog, context.search_path, context, "CHECK", table=value_row(domain), system=registry
+    )
+    text = canonical_text(bound.expression, {1: Word("VALUE")}, catalog, node.expression, context.search_path)
+    constraint = Constraint(
+        oid=environment.draft.new_oid(),
+        name=node.name or names.choose_name(domain.name, None, "check", taken.__contains__),
+        kind="c",
+        expression=text,
+        validated=not node.not_valid,
+    )
+    ordered = sorted((*domain.constraints, constraint), key=lambda item: item.name)
+    return msgspec.structs.replace(domain, constraints=tuple(ordered))
+
+
+def require_domain(environment: DdlEnvironment, parts: list[str]) -> Domain:
+    """Return the domain with this name.
+
+    Raises:
+        SqlError: 42809 if the type is not a domain, 42501 if the current role does not own it.
+    """
+    found = require_type(environment, parts, "domain")
+    assert isinstance(found, Domain)
+    names.require_owner(environment, found)
+    return found
+
+
+def with_comment(domain: Domain, name: str, text: str | None) -> Domain:
+    """Return the domain with a comment set on constraint `name`. Raise 42704 if there is none."""
+    if all(constraint.name != name for constraint in domain.constraints):
+        raise SqlError("42704", f'constraint "{name}" for domain {domain.name} does not exist')
+    constraints = [
+        msgspec.structs.replace(constraint, comment=text) if constraint.name == name else constraint
+        for constraint in domain.constraints
+    ]
+    return msgspec.structs.replace(domain, constraints=tuple(constraints))
+
+
+@executes(ast.AlterDomain)
+def alter_domain(environment: DdlEnvironment, node: ast.AlterDomain) -> Steps:
+    """Execute ALTER DOMAIN, except for RENAME TO, OWNER TO and SET SCHEMA."""
+    domain = require_domain(environment, node.names)
+    put = environment.draft.put
+    match node.action:
+        case "set default" | "drop default":
+            put(msgspec.structs.replace(domain, default=_default_text(environment, domain, node.expression)))
+        case "drop not null":
+            put(msgspec.structs.replace(domain, not_null=False))
+        case "set not null":
+            changed = msgspec.structs.replace(domain, not_null=True)
+            put(changed)
+            yield from _validate(environment, changed, None)
+        case "add constraint":
+            assert node.constraint is not None
+            assert node.constraint.kind == "check"  # The grammar accepts no other kind.
+            changed = _with_check(environment, domain, node.constraint)
+            put(changed)
+            if not node.constraint.not_valid:
+                (added,) = [each for each in changed.constraints if each not in domain.constraints]
+                yield from _validate(environment, changed, added)
+        case _:
+            yield from _alter_constraint(environment, domain, node)
+    return "ALTER DOMAIN"
+
+
+def _alter_constraint(environment: DdlEnvironment, domain: Domain, node: ast.AlterDomain) -> Work:
+    """Execute DROP, VALIDATE or RENAME CONSTRAINT on a domain."""
+    name = node.constraint_name
+    found = next((constraint for constraint in domain.constraints if constraint.name == name), None)
+    if found is None:
+        message = f'constraint "{name}" of domain "{domain.name}" does not exist'
+        if not node.if_exists:
+            raise SqlError("42704", message)
+        environment.context.notice("00000", f"{message}, skipping")
+        return
+    others = [constraint for constraint in domain.constraints if constraint is not found]
+    if node.action == "rename constraint":
+        if any(constraint.name == node.new_name for constraint in others):
+            raise SqlError("42710", f'constraint "{node.new_name}" for domain {domain.name} already exists')
+        others.append(msgspec.structs.replace(found, name=node.new_name))
+    elif node.action == "validate constraint":
+        others.append(msgspec.structs.replace(found, validated=True))
+    ordered = tuple(sorted(others, key=lambda constraint: constraint.name))
+    changed = msgspec.structs.replace(domain, constraints=ordered)
+    environment.draft.put(changed)
+    if node.action == "validate constraint":
+        yield from _validate(environment, changed, found)
+
+
+def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[Table, Column]]:
+    """Yield (table, column) for each column whose type is the domain or a domain based on it.
+
+    Raises:
+        SqlError: 0A000 if a column contains the domain inside an array, range or composite type.
+    """
+    catalog = environment.draft.catalog
+
+    def is_of_domain(oid: int) -> bool:
+        return any(found.oid == domain.oid for found in domains_of(catalog, oid))
+
+    def has_inside(column: Column | Field) -> bool:
+        element = type_oids.element_of(column.type)
+        form = catalog.user_type(element or column.type)
+        if isinstance(form, UserMultirange):
+            form = catalog.user_type(form.range)
+        if isinstance(form, UserRange) and is_of_domain(form.subtype):
+            return True
+        return (element != 0 and is_of_domain(element)) or any(
+            is_of_domain(field.type) or has_inside(field) for field in column.fields
+        )
+
+    for table in list(catalog.objects.values()):
+        if isinstance(table, Table):
+            for column in table.columns:
+                if not column.dropped and has_inside(column):
+                    used = f"{table.name}.{column.name}"
+                    raise SqlError("0A000", f'cannot alter type "{domain.name}" because column "{used}" uses it')
+                if not column.dropped and is_of_domain(column.type):
+                    yield table, column
+
+
+def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | None) -> Work:
+    """Raise 23514 if a stored value violates `check`. If `check` is None, raise 23502 if a stored value is NULL."""
+    test = check and constraint_test(domain, check, environment.context)
+    for table, column in list(_columns_of(environment, domain)):
+        for chunk in table_rewrite.table_rows(environment, table):
+            for _, row in chunk:
+                value = row[column.number - 1]
+                if not (test(value) if test else value is not None):
+                    what = "values that violate the new constraint" if check else "null values"
+                    raise SqlError(
+                        "23514" if check else "23502",
+                        f'column "{column.name}" of table "{table.name}" contains {what}',
+                        schema=names.schema_of(environment, table).name,
+                        table=table.name,
+                        column=column.name,
+                    )
+            yield []
+
+
+@implements("domain constraint")
+class _DomainConstraints(ObjectKind):
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        domain = require_domain(environment, node.names[:-1])
+        environment.draft.put(with_comment(domain, node.names[-1], node.text))

@@ -1,0 +1,1 @@
+"""Operators, functions and formatting of numbers."""

@@ -1,0 +1,1 @@
+"""Functions of arrays, ranges, enums, bit strings, network addresses and UUIDs."""

@@ -1,0 +1,1 @@
+"""Functions that report on the server or administer it."""

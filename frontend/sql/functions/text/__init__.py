@@ -1,0 +1,1 @@
+"""Functions of strings, patterns and text search."""

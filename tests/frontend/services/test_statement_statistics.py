@@ -1,0 +1,156 @@
+"""Tests of pg_stat_statements: call counts, execution times and the privileges needed to see them.
+
+Method: query the extension on a real node as monitoring tools do, and feed the collector more statements than it
+retains.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Iterator
+from statistics import pstdev
+
+import psycopg
+import pytest
+
+from frontend.services import statement_statistics
+from frontend.services.statement_statistics import LATEST_MAX, StatementStatistics
+from tests.compat.test_pg_dump import run
+from tests.server import Server
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with Server() as server, server.connect() as connection:
+        connection.execute("create extension pg_stat_statements")
+        connection.execute("create table t (id int primary key)")
+        connection.execute("create role app login")
+        yield server
+
+
+def test_statements_that_differ_only_in_literals_share_an_entry(server: Server) -> None:
+    with server.connect() as connection, server.connect() as observer:
+        simple = psycopg.ClientCursor(connection)
+        simple.execute("select 'not counted'")
+        connection.execute("set pg_stat_statements.track = 'top'")
+        for number in (1, 2, 3):
+            simple.execute(f"insert into t values ({number})")
+            connection.execute("select id from t where id = %s", (number,), prepare=True)
+        simple.execute("select pg_sleep(0.02)")
+        with pytest.raises(psycopg.errors.DivisionByZero):
+            simple.execute("select 1 / 0")
+        found = observer.execute(
+            "select query, calls, mean_exec_time between min_exec_time and max_exec_time,"
+            " query like '%sleep%' and total_exec_time >= 20 from pg_stat_statements join pg_database d on d.oid = dbid"
+            " where datname = 'postgres' and userid = 'postgres'::regrole order by query collate \"C\""
+        ).fetchall()
+        assert found == [
+            ("insert into t values ($1)", 3, True, False),
+            ("select id from t where id = $1", 3, True, False),
+            ("select pg_sleep($1)", 1, True, True),
+        ]
+        observer.execute("select pg_stat_statements_reset()")
+        assert observer.execute("select count(*) from pg_stat_statements").fetchone() == (0,)
+
+
+def test_prepared_statements_are_counted_exactly(server: Server) -> None:
+    """This includes executions after a reset, and in a transaction whose COMMIT completes asynchronously."""
+    with server.connect() as connection, server.connect() as observer:
+        connection.execute("set pg_stat_statements.track = 'top'")
+        for count in (3, 2):
+            observer.execute("select pg_stat_statements_reset()")
+            for number in range(count):
+                with connection.transaction():
+                    connection.execute("select id + 1 from t where id = %s", (number,), prepare=True)
+                    connection.execute("update t set id = id where id = %s", (number,), prepare=True)
+                connection.execute("update t set id = id where id = %s", (number,), prepare=True)
+            found = observer.execute(
+                "select query, calls from pg_stat_statements where query ~ '^(sel|upd|COM)'"
+            ).fetchall()
+            assert dict(found) == {
+                "select id + 1 from t where id = $1": count,
+                "update t set id = id where id = $1": 2 * count,
+                "COMMIT": count,
+            }
+
+
+def test_unprivileged_roles_cannot_see_query_texts_reset_or_enable_tracking(server: Server) -> None:
+    with server.connect() as connection, server.connect(user="app") as other:
+        connection.execute("set pg_stat_statements.track = 'all'")
+        connection.execute("select 'mine'")
+        seen = other.execute("select distinct queryid, query from pg_stat_statements").fetchall()
+        assert seen == [(None, "<insufficient privilege>")]
+        for sql in ("select pg_stat_statements_reset()", "set pg_stat_statements.track = 'all'"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                other.execute(sql)
+
+
+def test_the_view_belongs_to_the_extension(server: Server) -> None:
+    with server.connect() as connection:
+        connection.execute("create schema s")
+        connection.execute("drop extension pg_stat_statements")
+        with pytest.raises(psycopg.errors.UndefinedTable):
+            connection.execute("select * from pg_stat_statements")
+        connection.execute("create extension pg_stat_statements schema s")
+        assert connection.execute("select count(*) from s.pg_stat_statements").fetchone()
+        dumped = run("pg_dump", server, "--schema-only")
+        assert "CREATE EXTENSION IF NOT EXISTS pg_stat_statements WITH SCHEMA s" in dumped
+        assert "s.pg_stat_statements" not in dumped  # Neither the view nor its privileges are dumped.
+        connection.execute("create database source")
+        with server.connect(dbname="source") as source:
+            source.execute("create extension pg_stat_statements")
+        connection.execute("create database copied template source")
+        with server.connect(dbname="copied") as copied:
+            copied.execute("drop extension pg_stat_statements")
+            with pytest.raises(psycopg.errors.UndefinedTable):
+                copied.execute("select * from pg_stat_statements")
+        connection.execute("drop extension pg_stat_statements")
+        connection.execute("create extension pg_stat_statements")
+
+
+def test_least_used_entries_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(statement_statistics, "STATEMENTS_MAX", 100)
+    monkeypatch.setattr(statement_statistics, "_EVICTION_COUNT", 5)
+    statistics = StatementStatistics()
+    for seconds in (0.001, 0.002, 0.006):
+        statistics.add(1, 2, "select a", seconds)
+    for number in range(1, 1000):
+        statistics.add(1, 2, f"select a{'b' * number}", 1)
+    rows = list(statistics.rows())
+    assert len(rows) <= 100
+    (kept,) = (row for row in rows if row.text == "select a")
+    assert (kept.calls, kept.total_ms, kept.min_ms, kept.max_ms) == (3, pytest.approx(9), 1, 6)
+    assert kept.deviation_ms == pytest.approx(math.sqrt(14 / 3))
+
+
+def test_statistics_cover_all_executions() -> None:
+    """The totals do not depend on how many timings are merged into them at a time."""
+    draw = random.Random(7).expovariate
+    runs = [draw(1000) for _ in range(2 * LATEST_MAX + 50)]
+    statistics = StatementStatistics()
+    for seconds in runs:
+        statistics.add(1, 2, "select a", seconds)
+    (row,) = statistics.rows()
+    assert (row.calls, row.min_ms, row.max_ms) == (len(runs), 1000 * min(runs), 1000 * max(runs))
+    assert row.total_ms == pytest.approx(1000 * sum(runs))
+    assert row.deviation_ms == pytest.approx(1000 * pstdev(runs))
+
+
+def test_no_secret_is_kept() -> None:
+    statistics = StatementStatistics()
+    statistics.add(1, 2, "alter role app password 'sesame'", 1)
+    statistics.add(1, 2, "alter role app password $$sesame$$", 1)
+    assert not any("sesame" in row.text for row in statistics.rows())
+
+
+def test_entry_without_executions_has_no_row() -> None:
+    """A session looks up the entry of a prepared statement before the first execution, which may then fail."""
+    statistics = StatementStatistics()
+    pending = statistics.times(10, 5, "select a from t")
+    statistics.add(10, 5, "select b from t", 0.001)
+    (row,) = statistics.rows()
+    assert (row.calls, pending.calls) == (1, 0)
+    statistics.reset(0, 0, row.number)
+    pending.latest.append(0.002)
+    assert [each.number for each in statistics.rows()] == [pending.query_id]
