@@ -80,7 +80,7 @@ def bind_any_call(
             "54023", f"cannot pass more than {ARGUMENTS_MAX} arguments to a function", position=position or None
         )
     sets_before = len(query.set_returning)
-    arguments, argument_names = bind_arguments(query, node.arguments)
+    arguments, argument_names = bind_arguments(query, node.given_arguments() if node.shown_casts else node.arguments)
     if not argument_names:
         # JDBC's {? = call f(?)} passes its OUT parameter as a void argument. PostgreSQL also ignores it.
         arguments = [item for item in arguments if item.type != oids.VOID or not isinstance(item, logical.ParameterRef)]

@@ -15,6 +15,7 @@ from typing import Literal
 from frontend.builtin.lookup import may_call_routine
 from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
+from frontend.sql.binder.definitions import ADDED_FIELD
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.plan import logical
@@ -255,6 +256,9 @@ def _record_to_row(
         binding.spelling.rows[expression.position] = target
     converted = []
     for place, (item, field) in enumerate(zip(expression.fields, fields, strict=True)):
+        if isinstance(item, logical.Constant) and item.position == ADDED_FIELD:  # Its domain's code must not run.
+            converted.append(logical.Constant(type=field.type, typmod=field.typmod, value=None))
+            continue
         value = coerce_to(binding, item, field.type, field.typmod, context)
         if value is None:
             error.detail = (

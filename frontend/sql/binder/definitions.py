@@ -44,6 +44,9 @@ Names = tuple[Any, ...]
 """For each reference of a definition, what it is called now. None stands for an object that does not exist."""
 _Columns = tuple[tuple[int, str], ...]
 
+ADDED_FIELD = 1 << 30
+"""The text position of the NULL that a stored row gets for a field which its type has gained. No text is that long."""
+
 
 class StoredLiteral(str):
     """A string literal of a stored definition. It passed the checks of domains and schemas when it was stored."""
@@ -225,7 +228,7 @@ class _Renaming:
                 self.at(position, ast.TypeName).names = list(now)
             case ObjectReference(kind="function" | "constructor"):
                 call = self.at(position, ast.FunctionCall)
-                call.names, call.oid = list(now), reference.oid
+                call.names, call.oid, call.shown_casts = list(now), reference.oid, reference.shown_casts
             case ObjectReference(kind="collation"):
                 ast.collation_of(self.at(position, (ast.Collate, ast.RecordColumn)))[:] = now
             case ObjectReference(kind="operator"):
@@ -237,7 +240,8 @@ class _Renaming:
             case ItemReference(row=ColumnList(columns=columns)) if dict(columns).keys() != dict(now[0]).keys():
                 row = self.at(position, ast.Row)
                 elements = dict(zip(dict(columns), row.elements, strict=True))
-                row.elements, row.explicit = [elements.get(number, ast.Constant("null")) for number, _ in now[0]], True
+                added = ast.Constant("null", position=ADDED_FIELD)
+                row.elements, row.explicit = [elements.get(number, added) for number, _ in now[0]], True
             case ColumnReference(is_step=True):
                 self.at(position, ast.InsertColumn).steps[0] = now[1]
             case ColumnReference():

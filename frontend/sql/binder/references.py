@@ -166,6 +166,8 @@ class Recording(StatementBinding):
                 found[position] = tuple([name for name, _ in spelling.stars[id(node)][1]])
             elif position in spelling.rows:
                 found[position] = tuple(dict(live_columns(self._row_owner(spelling.rows[position]))))
+            elif isinstance(node, ast.FieldSelection):  # `(row).function` is a call unless there is such a field.
+                found[-position] = isinstance(spelling.values.get(id(node), (None,))[-1], logical.Call)
             elif isinstance(node, ast.ColumnReference):
                 # A name that is captured moves to another query level, or was no column before.
                 value = spelling.values.get(id(node), (None,))[-1]
@@ -247,7 +249,7 @@ class Recording(StatementBinding):
                 yield ObjectReference(position, "type", oid)
             case ast.FunctionCall() if position in spelling.calls:
                 if position in spelling.functions and node.names[-2:-1] not in (["sys"], ["information_schema"]):
-                    yield ObjectReference(position, "function", spelling.calls[position])
+                    yield ObjectReference(position, "function", spelling.calls[position], "", node.shown_casts)
             case ast.FunctionCall() if (oid := self.types.lookup(node.names, ()) or 0) >= FIRST_USER_OID:
                 yield ObjectReference(position, "constructor", oid)
             case ast.FunctionCall(arguments=[operand]):

@@ -154,6 +154,22 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
             node.arguments = list(map(cast, node.arguments, routines[node.position][1]))
 
 
+def show_casts(tree: ast.Node, binding: StatementBinding) -> None:
+    """Add `FunctionCall.shown_casts` for the arguments of routines that are still converted implicitly."""
+    assert binding.spelling is not None
+    routines = binding.spelling.routines
+    for node in list(ast.nodes(tree)):
+        if isinstance(node, ast.FunctionCall) and node.position in routines:
+            node.oid, casts = routines[node.position]
+            node.arguments = node.given_arguments()
+            node.shown_casts = tuple([at for at, oid in enumerate(casts[: len(node.arguments)]) if oid])
+            for at in node.shown_casts:
+                if isinstance(each := node.arguments[at], ast.NamedArgument):
+                    each.value = _cast(each.value, casts[at], binding.types)
+                else:
+                    node.arguments[at] = _cast(each, casts[at], binding.types)
+
+
 def _has_length(types: Types, oid: int) -> bool:
     """Check whether an explicit cast to a type with a modifier truncates values that an implicit cast rejects."""
     return types.category(types.element(oid) or oid) in "SV"
@@ -186,13 +202,14 @@ def construct_rows(tree: ast.Node, binding: StatementBinding) -> None:
         return ast.Constant("string", type_by_oid(oid).output(value, plain_context(catalog)))
 
     labels = [(node, label(node.expression, {})) for node in nodes if isinstance(node, ast.Target) and not node.alias]
+    casts = {id(node.operand): [node] for node in nodes if isinstance(node, ast.Cast)}  # The usual parent.
     for node in nodes:
         if isinstance(node, ast.Constant) and node.position in binding.spelling.literals:
             oid, value = binding.spelling.literals[node.position]
             if value and (types.element(oid) or oid) == oids.ACLITEM:
                 raise unsupported("a stored literal of type aclitem", hint="Use makeaclitem().")
             if catalog.relation_of_type(oid) is not None:
-                replace_node(nodes, node, constructed(oid, value))
+                replace_node(casts.get(id(node), nodes), node, constructed(oid, value))
     for target, name in labels:
         if label(target.expression, {}) != name:
             target.alias = name

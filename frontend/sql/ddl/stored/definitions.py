@@ -21,10 +21,12 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.definitions import attributes_of
 from frontend.sql.binder.references import Recording, bind_definition, find_references, known_references
-from frontend.sql.ddl.stored.canonical import construct_rows
+from frontend.sql.ddl.stored.canonical import construct_rows, show_casts
 from frontend.sql.ddl.stored.view_text import expand_stars
+from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import current_text, deparsed, private_tree
 from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_expression
 from frontend.sql.system_catalog import registry
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -53,6 +55,7 @@ from storage.catalog.references import (
     with_definitions,
     written_text,
 )
+from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -122,14 +125,18 @@ def _resolved(catalog: Catalog, context: Context, holder: CatalogObject, definit
     if SEPARATOR in definition.stored:
         _with_calls_of(private_tree(catalog, definition.stored, definition.part), tree)
     bindings = bind_definition(catalog, registry, context, holder, definition, tree)
-    if any(each.spelling.stars or each.spelling.literals for each in _without_errors(bindings)):
+    if any(
+        each.spelling.stars or each.spelling.literals or each.spelling.routines for each in _without_errors(bindings)
+    ):
         written = deparsed(tree, text)
         for each in bindings:
             construct_rows(each.tree, each)
+            show_casts(each.tree, each)
             expand_stars(each.tree, each)
         if (expanded := deparsed(tree, text)) != written:
-            text, tree = expanded, _with_calls_of(tree, private_tree(catalog, expanded, definition.part))
-            bindings = _without_errors(bind_definition(catalog, registry, context, holder, definition, tree))
+            text = expanded
+        tree = _with_calls_of(tree, private_tree(catalog, text, definition.part))  # New nodes need text positions.
+        bindings = _without_errors(bind_definition(catalog, registry, context, holder, definition, tree))
     return joined(text, find_references(holder, definition, catalog, bindings))
 
 
@@ -141,9 +148,21 @@ def _without_errors(bindings: list[Recording]) -> list[Recording]:
     return bindings
 
 
+def with_same_calls(catalog: Catalog, node: ast.Expression) -> str | None:
+    """Return a stored expression's tree as a new definition that calls the same routines, or None if it calls none."""
+    if not any(isinstance(catalog.objects.get(call.oid), Routine) for call in _calls(node)):
+        return None
+    text = deparse_expression(node)
+    calls = [call for call in _calls(_with_calls_of(node, parse_expression(text))) if call.oid]
+    references = [ObjectReference(each.position, "function", each.oid, "", each.shown_casts) for each in calls]
+    return joined(
+        text, [each for each in references if record_of(catalog, each.oid) == each.oid and not is_user_type(each.oid)]
+    )
+
+
 def _with_calls_of(source: Any, tree: Any) -> Any:
     for call, original in zip(_calls(tree), _calls(source), strict=True):
-        call.oid = original.oid
+        call.oid, call.shown_casts = original.oid, original.shown_casts
     return tree
 
 
@@ -206,19 +225,20 @@ def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[i
     words = _words([before.objects[oid].name for oid in related])
     for item in list(catalog.objects.values()) if related else ():
         old, repaired = before.objects.get(item.oid), {}
+        earlier = set(definitions_of(old)) if old is not None else set()
         for each in definitions_of(item):
             used = {record_of(before, oid) for oid in used_oids(references_of(each.stored))} | {item.oid, each.table}
             is_named = SEPARATOR not in each.stored and any(word in each.stored for word in words)
             if old is None or not (is_named or used & related):
                 continue
-            is_kept = {each, each._replace(stored=written_text(each.stored))} & set(definitions_of(old))
+            is_kept = {each, each._replace(stored=written_text(each.stored))} & earlier
             if is_kept and not _means_the_same(before, catalog, item.oid, each):
                 repaired[each] = _resolved(before, plain_context(before), old, each)
                 if not _means_the_same(before, catalog, item.oid, each._replace(stored=repaired[each])):
                     raise SqlError(
                         "0A000",
-                        f'cannot make this change because a definition in "{item.name}" would not keep its meaning',
-                        hint="Drop that definition, and create it again after the change.",
+                        f'cannot make this change because {item.kind_name} "{item.name}" would not keep its meaning',
+                        hint="Drop its definition, and create it again after the change.",
                     )
         if repaired:
             environment.draft.put(with_definitions(item, repaired))

@@ -30,6 +30,7 @@ from frontend.sql.binder.stored_expressions import (
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.ddl.stored.canonical import canonical_text, spell_out
+from frontend.sql.ddl.stored.definitions import with_same_calls
 from frontend.sql.ddl.stored.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.parser import ast
@@ -103,7 +104,8 @@ def _described(
 ) -> BoundText:
     expression = bound.expression
     columns = {} if table is None else {column.number: column.name for column in table.columns}
-    text = canonical_text(expression, columns, environment.draft.catalog, node, environment.context.search_path)
+    catalog, path = environment.draft.catalog, environment.context.search_path
+    text = with_same_calls(catalog, node) or canonical_text(expression, columns, catalog, node, path)
     is_null = isinstance(expression, logical.Constant) and expression.value is None
     return BoundText(
         text,

@@ -351,21 +351,23 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         if _same_storage(column, changed):
             after = msgspec.structs.replace(after, columns=_with_missing(after, column))
     references: dict[int, tuple[int, Constraint]] = {}
-    for index in draft.catalog.indexes_of(source):
-        rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
-        if rebound != index:
-            draft.put(rebound)
-    for item in draft.catalog.attachments_of(source.oid):
-        assert isinstance(item, CatalogObject)
-        nodes = [expressions.stored(environment, text) for text in item.expressions]
-        rebound_texts = [
-            expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
-        ]
-        draft.put(msgspec.structs.replace(item, expressions=tuple(rebound_texts)))
-    for _, changed in changes:
-        after = _rebound_checks(environment, after, changed)
-        for child, constraint in constraints.check_reference_types(environment, after, changed):
-            references[constraint.oid] = child, constraint
+    # The names of built-in objects in a stored definition must not find another role's.
+    with environment.context.overridden([("search_path", "pg_catalog, pg_temp")]):
+        for index in draft.catalog.indexes_of(source):
+            rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
+            if rebound != index:
+                draft.put(rebound)
+        for item in draft.catalog.attachments_of(source.oid):
+            assert isinstance(item, CatalogObject)
+            nodes = [expressions.stored(environment, text) for text in item.expressions]
+            rebound_texts = [
+                expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
+            ]
+            draft.put(msgspec.structs.replace(item, expressions=tuple(rebound_texts)))
+        for _, changed in changes:
+            after = _rebound_checks(environment, after, changed)
+            for child, constraint in constraints.check_reference_types(environment, after, changed):
+                references[constraint.oid] = child, constraint
     if not is_rewritten:
         draft.put(after)
         return

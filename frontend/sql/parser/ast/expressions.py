@@ -70,6 +70,8 @@ class FunctionCall(Expression):
     characters]).
 
     `oid` is 0, except in a stored definition, where it identifies the function or the type that is called.
+    `shown_casts` are the indexes of its arguments whose outermost cast is implicit. Such a cast is printed, so that a
+    dump selects the same overload, but is not bound, because an explicit cast can truncate.
     """
 
     names: list[str]
@@ -83,6 +85,18 @@ class FunctionCall(Expression):
     over: WindowDefinition | None = None
     syntax: str = ""
     oid: int = 0
+    shown_casts: tuple[int, ...] = ()
+
+    def given_arguments(self) -> list[Expression]:
+        """Return the arguments without `shown_casts`."""
+        return [_without_cast(each) if at in self.shown_casts else each for at, each in enumerate(self.arguments)]
+
+
+def _without_cast(argument: Expression) -> Expression:
+    if isinstance(argument, NamedArgument):
+        return NamedArgument(argument.name, _without_cast(argument.value))
+    assert isinstance(argument, Cast)
+    return argument.operand
 
 
 class NamedArgument(Expression):
