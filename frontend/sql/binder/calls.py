@@ -96,9 +96,11 @@ def bind_any_call(
         procs = [] if is_type else [function_by_oid(binding.catalog, node.oid)]
     is_plain = not (node.within_group or node.star or node.distinct or node.order_by or node.filter or node.over)
     if is_plain and not (argument_names or node.variadic) and len(given) == 1 and names is node.names:
-        is_exact = any(proc.argument_types == tuple(given) or proc.oid == node.oid for proc in procs)
+        is_exact = any(_takes_exactly(proc, given[0]) or proc.oid == node.oid for proc in procs)
         as_cast = None if is_exact else _function_style_cast(binding, names, arguments[0], position)
         if as_cast is not None:
+            if binding.spelling is not None and not binding.view_depth:
+                binding.spelling.cast_calls[position] = as_cast.type
             return as_cast
     candidate = find_function(binding, names, given, argument_names, node.variadic, position, procs)
     if candidate is None:
@@ -158,6 +160,13 @@ def bind_any_call(
     return replace(bound, columns=columns) if columns else bound
 
 
+def _takes_exactly(proc: Proc, type_oid: int) -> bool:
+    """Check whether a function accepts one argument of this type without a cast, given its defaults and VARIADIC."""
+    if proc.argument_count == 1:
+        return (proc.variadic or proc.argument_types[0]) == type_oid
+    return proc.argument_types[:1] == (type_oid,) and proc.argument_count - proc.default_count <= 1
+
+
 def note_call(binding: StatementBinding, candidate: Candidate, given: Sequence[int], position: int) -> None:
     """Record how a call was resolved, if the statement will be stored as text."""
     spelling, proc = binding.spelling, candidate.proc
@@ -167,10 +176,14 @@ def note_call(binding: StatementBinding, candidate: Candidate, given: Sequence[i
     if (schema := written_name(binding.catalog, proc)[0]) is None:
         return
     spelling.functions[position] = schema
-    if is_routine(proc.oid):
-        pairs = zip(given, candidate.arguments, strict=True)
+    if schema not in ("sys", "information_schema"):
+        is_complete = len(given) >= proc.argument_count  # Otherwise a default may determine the polymorphic types.
+        types = unify(binding, given, candidate.arguments, proc.result_type)[0] if is_complete else candidate.arguments
+        pairs = zip(given, types, strict=True)
         casts = [0 if wanted == oid or binding.types.fact(wanted).kind == "p" else wanted for oid, wanted in pairs]
         spelling.routines[position] = proc.oid, casts
+        if candidate.variadic_count and proc.variadic != oids.ANY and candidate.order is None:
+            spelling.variadic_counts[position] = candidate.variadic_count
 
 
 def _constructed_range(

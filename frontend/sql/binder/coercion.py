@@ -254,7 +254,7 @@ def _record_to_row(
         raise error
     if binding.spelling is not None and not binding.view_depth:
         binding.spelling.rows[expression.position] = target
-    converted = []
+    converted: list[logical.Expression] = []
     for place, (item, field) in enumerate(zip(expression.fields, fields, strict=True)):
         if isinstance(item, logical.Constant) and item.position == ADDED_FIELD:  # Its domain's code must not run.
             converted.append(logical.Constant(type=field.type, typmod=field.typmod, value=None))

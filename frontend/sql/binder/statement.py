@@ -116,6 +116,8 @@ class ResolvedShorthand:
         calls: The OID of each function, by the text position of its call.
         items: (source, columns) of each FROM item that is a relation or function, by its text position.
         scoped: (FROM item, column or None for the whole row) for each column name, by its text position.
+        variadic_counts: For those of `routines` that collect arguments into an array, their number.
+        cast_calls: The type of each call that is a cast, by its text position.
         rows: The composite type to which each anonymous row is converted, by its text position.
     """
 
@@ -132,6 +134,8 @@ class ResolvedShorthand:
     calls: dict[int, int] = field(default_factory=dict)
     items: dict[int, tuple[Source, list[ScopeColumn]]] = field(default_factory=dict)
     scoped: dict[int, tuple[NamespaceItem, ScopeColumn | None]] = field(default_factory=dict)
+    variadic_counts: dict[int, int] = field(default_factory=dict)
+    cast_calls: dict[int, int] = field(default_factory=dict)
     rows: dict[int, int] = field(default_factory=dict)
 
 

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any
 
 from frontend.builtin.keywords import quote_identifier
-from frontend.sql.binder.definitions import PARSERS, Names, current_names, renamed_tree
+from frontend.sql.binder.definitions import PARSERS, Names, current_names, renamed_tree, stored_expression
 from frontend.sql.deparse.statements import deparse_expression, deparse_query, deparse_row_statement
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
@@ -46,13 +46,7 @@ def key_names(catalog: Catalog, table: Table, parts: Sequence[KeyPart]) -> str:
 
 def comparable(catalog: Catalog, stored: str | None) -> str | None:
     """Return a text that is equal for two stored expressions if they mean the same in tables with equal columns."""
-    if not stored:
-        return stored
-    tree = private_tree(catalog, stored)
-    for node in list(ast.nodes(tree)):
-        if isinstance(node, ast.FunctionCall):  # A definition gets `shown_casts` only at the end of its statement.
-            node.arguments = node.given_arguments()
-    return deparse_expression(tree)
+    return stored and deparse_expression(stored_expression(catalog, stored))
 
 
 @lru_cache(maxsize=4000)

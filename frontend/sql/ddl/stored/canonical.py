@@ -68,8 +68,8 @@ def canonical_text(
         search_path: The search path under which it was bound.
         keeps_qualifiers: Columns are qualified by something other than a table's name, such as OLD or NEW.
     """
-    if any(isinstance(item, ast.SqlValue) for item in ast.nodes(node)):
-        # CURRENT_DATE and similar keywords keep their spelling.
+    if any(isinstance(item, ast.SqlValue | ast.NamedArgument) for item in ast.nodes(node)):
+        # CURRENT_DATE and similar keywords keep their spelling. The name of an argument can select an overload.
         return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
     try:
         trims = {
@@ -144,10 +144,7 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
         has_type = isinstance(value, ast.Cast) and value.position == value.operand.position  # from `_write_types`
         if has_type or not oid:
             return value
-        base, typmod = types.base(oid)
-        member, member_typmod = types.base(types.element(base) or base)
-        may_truncate = types.is_row(member) or (max(typmod, member_typmod) >= 0 and _has_length(types, member))
-        return value if may_truncate else _cast(value, oid, types)
+        return value if _may_truncate(types, oid) else _cast(value, oid, types)
 
     for node in list(ast.nodes(tree)) if routines else ():
         if isinstance(node, ast.FunctionCall) and node.position in routines:
@@ -161,13 +158,19 @@ def show_casts(tree: ast.Node, binding: StatementBinding) -> None:
     for node in list(ast.nodes(tree)):
         if isinstance(node, ast.FunctionCall) and node.position in routines:
             node.oid, casts = routines[node.position]
-            node.arguments = node.given_arguments()
-            node.shown_casts = tuple([at for at, oid in enumerate(casts[: len(node.arguments)]) if oid])
-            for at in node.shown_casts:
+            added = [at for at, oid in enumerate(casts[: len(node.arguments)]) if oid and at not in node.shown_casts]
+            node.shown_casts += tuple(added)
+            for at in added:
                 if isinstance(each := node.arguments[at], ast.NamedArgument):
                     each.value = _cast(each.value, casts[at], binding.types)
                 else:
                     node.arguments[at] = _cast(each, casts[at], binding.types)
+
+
+def _may_truncate(types: Types, oid: int) -> bool:
+    base, typmod = types.base(oid)
+    member, member_typmod = types.base(types.element(base) or base)
+    return types.is_row(member) or (max(typmod, member_typmod) >= 0 and _has_length(types, member))
 
 
 def _has_length(types: Types, oid: int) -> bool:
@@ -181,8 +184,11 @@ def _cast(value: ast.Expression, oid: int, types: Types) -> ast.Cast:
     return ast.Cast(value, typed.type)
 
 
-def construct_rows(tree: ast.Node, binding: StatementBinding) -> None:
-    """Replace the literals of relations' row types with constructors, whose elements can have references.
+def replace_shorthand(tree: ast.Node, binding: StatementBinding) -> None:
+    """Replace the forms that could mean something else after later DDL, or in a dump.
+
+    Literals of relations' row types become constructors, whose elements can have references. Calls of types become
+    casts, and variadic arguments an array, which no overload can capture.
 
     Raises:
         SqlError: 0A000 for a literal of type aclitem, whose role names cannot have any.
@@ -210,6 +216,19 @@ def construct_rows(tree: ast.Node, binding: StatementBinding) -> None:
                 raise unsupported("a stored literal of type aclitem", hint="Use makeaclitem().")
             if catalog.relation_of_type(oid) is not None:
                 replace_node(casts.get(id(node), nodes), node, constructed(oid, value))
+    for node in reversed(nodes):
+        if not isinstance(node, ast.FunctionCall):
+            continue
+        if (oid := binding.spelling.cast_calls.get(node.position, 0)) >= oids.FIRST_USER_OID:
+            replace_node(nodes, node, _cast(node.arguments[0], oid, types))
+        elif count := binding.spelling.variadic_counts.get(node.position):
+            node.oid, wanted = binding.spelling.routines[node.position]
+            if any(_may_truncate(types, each) for each in wanted[-count:] if each):
+                feature = "a stored call whose variadic arguments are converted implicitly to a row or a limited length"
+                raise unsupported(feature, hint="Cast the arguments.")
+            pairs = zip(node.arguments[-count:], wanted[-count:], strict=True)
+            array = ast.ArrayConstructor([_cast(value, each, types) if each else value for value, each in pairs])
+            node.arguments[-count:], node.variadic = [array], True
     for target, name in labels:
         if label(target.expression, {}) != name:
             target.alias = name

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
-from frontend.sql.binder.definitions import attributes_of
+from frontend.sql.binder.definitions import attributes_of, stored_expression
 from frontend.sql.binder.references import Recording, bind_definition, find_references, known_references
-from frontend.sql.ddl.stored.canonical import construct_rows, show_casts
+from frontend.sql.ddl.stored.canonical import replace_shorthand, show_casts
 from frontend.sql.ddl.stored.view_text import expand_stars
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import current_text, deparsed, private_tree
@@ -38,6 +38,8 @@ from storage.catalog.objects import (
     Routine,
     Schema,
     Table,
+    UserMultirange,
+    UserRange,
     UserType,
     View,
     is_temporary,
@@ -55,7 +57,6 @@ from storage.catalog.references import (
     with_definitions,
     written_text,
 )
-from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -74,6 +75,8 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
         item, old = draft.catalog.objects.get(oid), before.objects.get(oid)
         if item is None:
             continue
+        if isinstance(item, Routine) and any(_changed_names(draft.catalog, old, oid)):
+            _refuse_false_constructor(environment, item)
         known = set(definitions_of(old) if old is not None else ())
         new = [each for each in definitions_of(item) if each not in known]
         stored = {each: _resolved(draft.catalog, environment.context, item, each) for each in new}
@@ -124,19 +127,15 @@ def _resolved(catalog: Catalog, context: Context, holder: CatalogObject, definit
     tree = private_tree(catalog, text, definition.part)
     if SEPARATOR in definition.stored:
         _with_calls_of(private_tree(catalog, definition.stored, definition.part), tree)
-    bindings = bind_definition(catalog, registry, context, holder, definition, tree)
-    if any(
-        each.spelling.stars or each.spelling.literals or each.spelling.routines for each in _without_errors(bindings)
-    ):
+    bindings = _without_errors(bind_definition(catalog, registry, context, holder, definition, tree))
+    for rewrite in (replace_shorthand, show_casts, expand_stars):
+        whole = ast.Target(tree)  # An expression's root may be replaced too.
         written = deparsed(tree, text)
         for each in bindings:
-            construct_rows(each.tree, each)
-            show_casts(each.tree, each)
-            expand_stars(each.tree, each)
-        if (expanded := deparsed(tree, text)) != written:
-            text = expanded
-        tree = _with_calls_of(tree, private_tree(catalog, text, definition.part))  # New nodes need text positions.
-        bindings = _without_errors(bind_definition(catalog, registry, context, holder, definition, tree))
+            rewrite(each.tree if isinstance(tree, list | ast.Select) else whole, each)
+        if (rewritten := deparsed(whole.expression, text)) != written:  # The new nodes need text positions.
+            text, tree = rewritten, _with_calls_of(whole.expression, private_tree(catalog, rewritten, definition.part))
+            bindings = _without_errors(bind_definition(catalog, registry, context, holder, definition, tree))
     return joined(text, find_references(holder, definition, catalog, bindings))
 
 
@@ -149,15 +148,32 @@ def _without_errors(bindings: list[Recording]) -> list[Recording]:
 
 
 def with_same_calls(catalog: Catalog, node: ast.Expression) -> str | None:
-    """Return a stored expression's tree as a new definition that calls the same routines, or None if it calls none."""
-    if not any(isinstance(catalog.objects.get(call.oid), Routine) for call in _calls(node)):
+    """Return a stored expression's tree as a new definition that calls the same objects, or None if it calls none."""
+    if not any(call.oid for call in _calls(node)):
         return None
-    text = deparse_expression(node)
-    calls = [call for call in _calls(_with_calls_of(node, parse_expression(text))) if call.oid]
-    references = [ObjectReference(each.position, "function", each.oid, "", each.shown_casts) for each in calls]
-    return joined(
-        text, [each for each in references if record_of(catalog, each.oid) == each.oid and not is_user_type(each.oid)]
-    )
+    text, references = deparse_expression(node), []
+    for call in _calls(_with_calls_of(node, parse_expression(text))):
+        if catalog.user_type(call.oid) or catalog.relation_of_type(call.oid):
+            references.append(ObjectReference(call.position, "constructor", call.oid))
+        elif call.oid:
+            references.append(ObjectReference(call.position, "function", call.oid, "", call.shown_casts))
+    return joined(text, references)
+
+
+def meaning_in(catalog: Catalog, table: Table, stored: str | None) -> str | None:
+    """Return a text that is equal for two expressions over a table's row, new or stored, if they mean the same."""
+    if stored is None:
+        return None
+    definition = Definition(part="object", number=0, stored=stored, table=table.oid)
+    tree = stored_expression(catalog, _resolved(catalog, plain_context(catalog), table, definition))
+    return f"{deparse_expression(tree)} {[call.oid for call in _calls(tree)]}"
+
+
+def _refuse_false_constructor(environment: DdlEnvironment, routine: Routine) -> None:
+    """Raise 42501 if a routine could take over the calls of the constructor of another role's range type."""
+    made = environment.draft.catalog.type(routine.schema, routine.name)
+    if isinstance(made, UserRange | UserMultirange) and not environment.context.principal.owns(made):
+        raise SqlError("42501", f"must be owner of type {made.name} to overload its constructor")
 
 
 def _with_calls_of(source: Any, tree: Any) -> Any:

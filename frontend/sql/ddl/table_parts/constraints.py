@@ -19,8 +19,8 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, checked_options
 from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import indexes, table_rewrite
-from frontend.sql.deparse.stored_text import comparable
 from frontend.transaction.transaction import make_readable
 from storage.catalog.objects import (
     Column,
@@ -59,7 +59,7 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
         check = node.expression if fresh and same.parent and node.kind == "check" else None
         text = check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text
         catalog = environment.draft.catalog
-        if text and comparable(catalog, text) == comparable(catalog, same.expression):
+        if text and meaning_in(catalog, table, text) == meaning_in(catalog, table, same.expression):
             environment.context.notice("00000", f'merging constraint "{node.name}" with inherited definition')
             return
         raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')

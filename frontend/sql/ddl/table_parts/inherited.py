@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import constraints, indexes, table_rewrite
-from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
@@ -79,11 +79,12 @@ def _renumbered(parent: Table, index: Index, child: Table) -> Index:
 
 def _is_equivalent(catalog: Catalog, wanted: Index, found: Index) -> bool:
     """Check whether two indexes of one table have the same entries and enforce the same rule."""
+    table = catalog.table(found.table)
 
     def described(index: Index) -> object:
-        key = [replace(part, expression=comparable(catalog, part.expression)) for part in index.key]
+        key = [replace(part, expression=meaning_in(catalog, table, part.expression)) for part in index.key]
         fields = (index.method, index.include, index.unique, index.nulls_not_distinct, index.operators)
-        return key, comparable(catalog, index.predicate), fields
+        return key, meaning_in(catalog, table, index.predicate), fields
 
     return described(wanted) == described(found)
 
@@ -260,7 +261,7 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
                 return found
         elif found.name == wanted.name:
             conflict = f'constraint "{found.name}" conflicts with %s constraint on child table "{child.name}"'
-            if comparable(catalog, found.expression) != comparable(catalog, wanted.expression):
+            if meaning_in(catalog, child, found.expression) != meaning_in(catalog, child, wanted.expression):
                 message = f'child table "{child.name}" has different definition for check constraint "{found.name}"'
                 raise SqlError("42804", message)
             if found.no_inherit or (wanted.validated and not found.validated):

@@ -323,6 +323,10 @@ def _refuse_index_statistics(table: Table, index: Index, number: int) -> None:
 # ── type ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+_STORED_SETTINGS = [("search_path", "pg_catalog, pg_temp")]
+"""When a stored definition is bound again, the names of built-in objects must not find another role's."""
+
+
 def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action]) -> Work:
     """Apply all ALTER COLUMN … TYPE actions of a statement in one pass over the table.
 
@@ -351,8 +355,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         if _same_storage(column, changed):
             after = msgspec.structs.replace(after, columns=_with_missing(after, column))
     references: dict[int, tuple[int, Constraint]] = {}
-    # The names of built-in objects in a stored definition must not find another role's.
-    with environment.context.overridden([("search_path", "pg_catalog, pg_temp")]):
+    with environment.context.overridden(_STORED_SETTINGS):
         for index in draft.catalog.indexes_of(source):
             rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
             if rebound != index:
@@ -503,9 +506,9 @@ def _converted_default(environment: DdlEnvironment, before: Column, after: Colum
     if before.default is None or before.generated:
         return before.default
     try:
-        return expressions.bind_default(
-            environment, expressions.stored(environment, before.default), after, source=before
-        ).text
+        with environment.context.overridden(_STORED_SETTINGS):
+            node = expressions.stored(environment, before.default)
+            return expressions.bind_default(environment, node, after, source=before).text
     except SqlError as error:
         if error.sqlstate != "42804":
             raise
