@@ -24,12 +24,26 @@ from rocksdict import Options, Rdict
 
 from frontend.errors import SqlError
 from frontend.session.state.lock_release import LOCKS_PER_ITERATION, IncrementalRelease, release_locks
+from frontend.transaction import locks
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.lock_requests import lock_for_commit
 from frontend.transaction.locks import LockTable
-from frontend.transaction.proposals import build_chunks, build_proposal
+from frontend.transaction.messages import queue_notification
+from frontend.transaction.meter import Meter
+from frontend.transaction.proposals import build_chunks, build_header, build_proposal
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE, Transaction
 from frontend.transaction.visibility import StatementView
-from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE, UNIQUE_DELETE, UNIQUE_PUT, UPDATE
+from frontend.transaction.write_buffer import (
+    DELETE,
+    INSERT,
+    KEY_UPDATE,
+    UNDO_BATCH_SIZE,
+    UNIQUE_DELETE,
+    UNIQUE_PUT,
+    UPDATE,
+)
+from frontend.transaction.write_only_buffer import WriteOnlyBuffer
+from storage.encoding.messages import METADATA_KEY, StoredNotification, notification_key
 from storage.fork_pin import ForkPin
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.mvcc.store import VersionedStore
@@ -433,3 +447,216 @@ def test_the_locks_of_an_ended_transaction_cause_no_conflict(store: VersionedSto
         assert (locks.held, locks.ended) == ({b"n0": second}, set())
 
     asyncio.run(commit_twice())
+
+
+def inserts(numbers: range) -> dict[bytes, tuple[bytes, int]]:
+    """Return new writes of 10 bytes each."""
+    return {b"n%04d" % number: (b"value", INSERT) for number in numbers}
+
+
+@pytest.mark.parametrize("through_view", [False, True])
+def test_peek_and_get_agree_but_only_get_is_metered(store: VersionedStore, through_view: bool) -> None:
+    transaction = Transaction(store, SNAPSHOT, count(1).__next__, serializable=True, meter=Meter())
+    rows = {b"k00": b"x" * 1000, b"k01": None, b"k02": None, b"k04": b"old4"}
+    transaction.put(b"k00", b"x" * 1000, UPDATE)
+    transaction.put(b"k02", b"", DELETE)
+    reader = transaction.view() if through_view else transaction
+    for read, metered in ((reader.peek, 0), (reader.get, 1003 + 3 * ACCESS_BYTES_MIN)):
+        transaction.reads.keys.clear()
+        assert {key: read(key) for key in rows} == rows
+        assert (transaction.meter.read, transaction.reads.keys) == (metered, [b"k01", b"k04"])
+
+
+def test_a_stored_row_count_is_metered_like_a_scan_and_not_used_after_a_write(store: VersionedStore) -> None:
+    counted = VersionedStore(store.database)
+    counted.count_rows, counted.estimate_bytes = lambda storage, snapshot: 20, lambda storage: 5000
+    transaction = Transaction(counted, SNAPSHOT, count(1).__next__, meter=Meter())
+    assert (transaction.count_rows(1), transaction.meter.read) == (20, 5000)
+    transaction.put(b"k01", b"x", INSERT)
+    assert transaction.count_rows(1) is None
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_retried_statement_keeps_only_the_checks_that_are_still_needed(
+    store: VersionedStore, serializable: bool, has_written: bool
+) -> None:
+    transaction = begin(store, serializable=serializable)
+    ranges = [(b"a", b"b"), (b"c", b"d")]
+    for number, (low, high) in enumerate(ranges):
+        transaction.begin_statement()
+        transaction.depend(((number, 7),))
+        transaction.reads.add_range(low, high)
+        if has_written:
+            transaction.put(low, b"x", INSERT)
+    transaction.undo_statement()
+    assert transaction.reads.ranges == (ranges if serializable else ranges[:1])
+    assert (list(transaction.writes), transaction.dependencies) == (([b"a"], {0: 7}) if has_written else ([], {}))
+
+
+def test_writes_and_locks_may_reach_the_size_limit_but_not_exceed_it(store: VersionedStore, directory: Path) -> None:
+    transaction = large(store, directory, 0)
+    transaction.lock(b"k00", EXCLUSIVE)
+    transaction.put(b"k01", bytes((1 << 20) - 6), INSERT)
+    with pytest.raises(SqlError) as error:
+        transaction.put(b"k", b"", DELETE)
+    assert error.value.sqlstate == "54000"
+    transaction.buffer.clear()
+
+
+def test_the_write_only_buffer_moves_to_a_file_at_the_memory_limit(store: VersionedStore, directory: Path) -> None:
+    transaction = large(store, directory, 20)
+    unread = transaction.buffer.write_only = WriteOnlyBuffer()
+    for number in range(3):
+        transaction.put_private([(b"n%04d" % number, b"value", INSERT)])
+        assert unread.is_in_file == (number == 2)
+    transaction.put_private([(b"n", bytes((1 << 20) - 31), INSERT)])  # exactly the size limit
+    with pytest.raises(SqlError):
+        transaction.put_private([(b"o", b"", INSERT)])
+
+
+@pytest.mark.parametrize("memory_bytes_max", [0, 1 << 20])
+def test_a_long_rollback_takes_steps_of_the_given_size(
+    store: VersionedStore, directory: Path, memory_bytes_max: int
+) -> None:
+    transaction = large(store, directory, memory_bytes_max)
+    buffer = transaction.buffer
+    first = buffer.mark()
+    transaction.put_new(inserts(range(UNDO_BATCH_SIZE)))
+    assert not buffer.wrote_much_since(first)
+    transaction.put_new(inserts(range(UNDO_BATCH_SIZE, UNDO_BATCH_SIZE + 1)))
+    assert buffer.wrote_much_since(first)
+    for start in range(9000, 9500, 50):
+        buffer.mark()
+        transaction.put_new(inserts(range(start, start + 50)))
+    for _ in range(5):
+        before = len(transaction.writes)
+        assert not buffer.rollback_to(first, 1000)
+        assert 950 <= before - len(transaction.writes) <= 1000
+    assert buffer.rollback_to(first, 1000)
+    assert not transaction.writes
+    buffer.clear()
+
+
+@pytest.mark.parametrize("memory_bytes_max", [0, 1000])
+def test_the_writes_of_a_forked_worker_are_hidden_only_from_older_views(
+    store: VersionedStore, directory: Path, memory_bytes_max: int
+) -> None:
+    transaction = large(store, directory, memory_bytes_max)
+    transaction.put_new({b"n1": (b"old", INSERT), b"n2": (b"old", INSERT)})
+    view, before = transaction.view(), [(b"n1", b"old"), (b"n2", b"old")]
+    assert list(drain(view.scan(b"n", b"o"))) == before
+    transaction.buffer.take_writes({b"n1": (b"new", INSERT), b"n3": (b"new", INSERT)}, [b"n2"], [])
+    assert list(drain(view.scan(b"n", b"o"))) == before
+    assert list(drain(transaction.scan(b"n", b"o"))) == [(b"n1", b"new"), (b"n3", b"new")]
+    transaction.buffer.clear()
+
+
+def test_a_new_transaction_may_be_retried_offloaded_and_canceled(store: VersionedStore) -> None:
+    transaction = begin(store)
+    assert (transaction.results_sent, transaction.stays_in_node, transaction.proposed) == (False, False, False)
+
+
+def test_metadata_precedes_the_writes(store: VersionedStore) -> None:
+    transaction = begin(store)
+    assert build_proposal(transaction, (0, "", ""), b"note").writes == []
+    transaction.put_new(inserts(range(2)))
+    writes = build_proposal(transaction, (0, "", ""), b"note").writes
+    assert [key for key, _, _ in writes] == [METADATA_KEY, *inserts(range(2))]
+    assert list(build_chunks(transaction, 1000, 2, b"note")) == [writes[:2], writes[2:]]
+
+
+@pytest.mark.parametrize("wait", ["skip locked", "nowait"])
+@pytest.mark.parametrize("earlier", ["", "lock", "write"])
+def test_skip_locked_gives_up_a_new_lock_on_a_row_that_changed_during_the_remote_request(
+    store: VersionedStore, monkeypatch: pytest.MonkeyPatch, wait: str, earlier: str
+) -> None:
+    table = LockTable()
+    table.is_remote = True
+    transaction = Transaction(store, SNAPSHOT, count(1).__next__, is_read_committed=True, lock_manager=table)
+    if earlier == "lock":
+        transaction.lock(b"k00", EXCLUSIVE)
+    elif earlier == "write":
+        transaction.put(b"k00", b"x", UPDATE)
+    requests = []
+    monkeypatch.setattr(LockTable, "take_nowait", lambda *given: requests.append(given) or LockTable.take(*given))
+    monkeypatch.setattr(VersionedStore, "changed", lambda *given: bool(requests))
+    is_locked = wait == "nowait" or bool(earlier)
+    assert transaction.lock_row(b"k00", locks.UPDATE, wait, "t") == is_locked
+    assert table.has(b"k00", transaction) == (b"k00" in transaction.locks) == is_locked
+
+
+def test_releasing_a_lock_that_was_dropped_or_shared_leaves_those_of_others(store: VersionedStore) -> None:
+    table, first, second = LockTable(), begin(store), begin(store)
+    table.require(b"dropped", first, locks.UPDATE)
+    table.drop(b"dropped", first)
+    for transaction in (first, second):
+        table.share(b"shared", transaction)
+    table.release(first)
+    assert table.blockers(b"shared", first, locks.UPDATE) == [second]
+    table.release(second)
+    assert not table.shares
+
+
+def test_a_restarted_transaction_has_a_new_id_and_nothing_to_propose(store: VersionedStore) -> None:
+    transaction = begin(store)
+    transaction.put(b"k01", b"x", INSERT)
+    txid, transaction.proposed = transaction.txid, True
+    transaction.restart(SNAPSHOT + 1)
+    assert (transaction.snapshot, transaction.proposed, transaction.must_propose) == (SNAPSHOT + 1, False, False)
+    assert transaction.txid != txid
+
+
+def test_a_uniqueness_check_waits_for_the_writer_of_the_row_behind_an_entry(
+    store: VersionedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    entry, row, table = b"tabl\0\1unique", b"tabl\0\0primary", LockTable()
+    monkeypatch.setattr(VersionedStore, "get", lambda store, key, snapshot: {entry: b"primary"}.get(key))
+    writer, checker = [Transaction(store, SNAPSHOT, int, is_read_committed=True, lock_manager=table) for _ in range(2)]
+    writer.lock(row, EXCLUSIVE)
+    assert checker.find(entry) == b"primary"
+    writer.put(row, b"x", UPDATE)
+    with pytest.raises(locks.LockConflict) as conflict:
+        checker.find(entry)
+    assert conflict.value.key == row
+
+
+def test_a_new_writer_of_a_table_queues_behind_waiting_ddl(store: VersionedStore) -> None:
+    table, oid, writer = LockTable(), 20_000, begin(store)
+    table.share(oid, writer)
+    assert not table.wait(locks.LockConflict(oid, locks.UPDATE), begin(store), lambda: None).is_granted
+    table.share(oid, writer)
+    with pytest.raises(locks.LockConflict):
+        table.share(oid, begin(store))
+
+
+def test_a_rollback_that_weakens_a_lock_wakes_its_waiter(store: VersionedStore) -> None:
+    table = LockTable()
+    holder = Transaction(store, SNAPSHOT, int, is_read_committed=True, lock_manager=table)
+    holder.put(b"k00", b"x", UPDATE)
+    mark = holder.buffer.mark()
+    holder.put(b"k00", b"", DELETE)
+    waiter = table.wait(locks.LockConflict(b"k00", locks.KEY_SHARE), begin(store), lambda: None)
+    assert not waiter.is_granted
+    holder.buffer.rollback_to(mark)
+    table.grant_after_downgrade(holder)
+    assert waiter.is_granted
+
+
+def test_many_writes_of_a_forked_worker_start_spilling(
+    store: VersionedStore, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("frontend.transaction.write_buffer._IN_MEMORY_MAX", 2)
+    buffer = large(store, directory, 1000).buffer
+    for number in range(3):
+        buffer.take_writes(inserts(range(number, number + 1)), [], [])
+        assert isinstance(buffer.writes, SpilledWrites) == (number == 2)
+    buffer.clear()
+
+
+def test_a_large_transaction_sends_notifications_in_its_header_and_rows_in_chunks(store: VersionedStore) -> None:
+    transaction = begin(store)
+    queue_notification(transaction, StoredNotification("channel", "payload", 1))
+    transaction.put_new(inserts(range(3)))
+    assert [key for key, _, _ in build_header(transaction, (0, "", "")).writes] == [notification_key(0)]
+    assert [key for chunk in build_chunks(transaction, 1000, 2) for key, _, _ in chunk] == [*inserts(range(3))]

@@ -207,6 +207,45 @@ def staged_of(proposal: Proposal, *, keeps_keys: bool = True) -> tuple[Proposal,
     return Proposal(proposal.txid, proposal.snapshot, fragments=len(fragments)), staged
 
 
+@pytest.mark.parametrize(("bulk_keys_max", "outcome"), [(3, Outcome.CONFLICT), (4, Outcome.COMMITTED)])
+def test_the_keys_of_fragments_and_header_count_together(bulk_keys_max: int, outcome: Outcome) -> None:
+    adjudicator = Adjudicator(bulk_keys_max=bulk_keys_max)
+    adjudicator.judge(touch(1, 0, ("insert", KEY)), 100)
+    header, staged = staged_of(touch(2, 0, ("insert", KEY + b"1"), ("insert", KEY + b"2")))
+    header.writes.append((KEY + b"3", b"v", int(WriteKind.INSERT)))
+    header.locks.append((KEY + b"4", int(LockStrength.EXCLUSIVE)))
+    assert adjudicator.judge(header, 200, staged).outcome is outcome
+
+
+@pytest.mark.parametrize(("snapshot", "outcome"), [(199, Outcome.COMMITTED), (200, Outcome.MALFORMED)])
+def test_a_snapshot_after_the_last_event_must_precede_its_commit(snapshot: int, outcome: Outcome) -> None:
+    adjudicator = Adjudicator()
+    adjudicator.judge(Proposal(1, 0), 100)
+    assert adjudicator.judge(Proposal(2, snapshot), 200).outcome is outcome
+
+
+def test_only_a_fenced_transaction_is_given_up() -> None:
+    adjudicator = Adjudicator()
+    adjudicator.judge(Proposal(1, 0, catalog_changes=[2]), 100)
+    assert [adjudicator.given_up(txid) for txid in (1, 2, 3)] == [False, True, False]
+    assert adjudicator.judge(Proposal(2, 0), 200).outcome is Outcome.GIVEN_UP
+
+
+@pytest.mark.parametrize("others_count", [0, adjudication.FEW_KEYS + 1])
+@pytest.mark.parametrize("key", [KEY, KEY + b"2"])
+def test_a_prediction_follows_the_conflict_table(key: bytes, others_count: int) -> None:
+    others = [("insert", OTHER + b"\0\1%d" % number) for number in range(others_count)]
+    for earlier in TOUCHES:
+        adjudicator = Adjudicator()
+        adjudicator.judge(touch(1, 0, (earlier, KEY)), 100)
+        for later in TOUCHES:
+            proposal = touch(2, 0, (later, key), *others)
+            writes = {written: (value, kind) for written, value, kind in proposal.writes}
+            conflicts = key == KEY and (CLASS[later], CLASS[earlier]) in CONFLICTS
+            expected = Verdict(Outcome.CONFLICT, key=KEY, winner=1) if conflicts else None
+            assert adjudicator.predict_conflict(2, 0, writes, dict(proposal.locks), [], {}) == expected
+
+
 # ---- comparison with a brute-force model ----
 
 KEYS = [relation + b"\0\1" + letter for relation in (REL, OTHER) for letter in (b"a", b"b", b"c")]

@@ -175,8 +175,10 @@ def test_fsync_that_may_block_runs_inline_unless_the_disk_is_slow() -> None:
         assert await synchronize(adaptive, file) is None  # other work has arrived, so it must not block
         assert (background.count, file.count) == (1, 10)
         clock.synchronize_seconds = 0.05
-        for _ in range(1 + 64 + 1):
+        for _ in range(1 + 64):
             await synchronize(adaptive, file, may_block=True)
+        assert (background.count, file.count) == (65, 11)
+        await synchronize(adaptive, file, may_block=True)
         assert (background.count, file.count) == (65, 12)
 
     asyncio.run(work())

@@ -18,7 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from journal.errors import CorruptData, NodeFatal
-from journal.event import UnknownFormat
+from journal.event import EntryKind, UnknownFormat
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import SystemDisk
 from tests.journal.simulated import Loss, SimulatedDisk, SimulatedFile
@@ -408,3 +408,77 @@ def test_the_first_records_after_a_restart_may_be_torn(restarts: int) -> None:
 
 def test_importing_pysyncobj_leaves_the_socket_module_intact() -> None:
     assert socket.inet_ntop(socket.AF_INET, bytes(4)) == "0.0.0.0"
+
+
+def test_lookups_agree_with_a_list() -> None:
+    terms = [1, 1, 1, 2, 4, 4, 4, 4]
+    entries = [(b"x" * 100, index, term) for index, term in enumerate(terms, 1)]
+    log = opened(SimulatedDisk())
+    for entry in entries:
+        log.add(*entry)
+    log.fsync()
+    for place, (_, index, term) in enumerate(entries):
+        assert (log[place], log.term_of(index)) == (entries[place], term)
+        assert log.first_of_term(index) == terms.index(term) + 1
+        for stop in range(len(entries) + 2):
+            assert log[place:stop] == entries[place:stop]
+        for size, count in ((0, 1), (100, 1), (101, 2), (10_000, 100)):
+            assert log.entries_within(index, size) == entries[place : place + count]
+
+
+def test_the_newest_entries_are_read_from_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = opened(SimulatedDisk(), tail_bytes=200)
+    for index in range(1, 6):
+        log.add(b"x" * 100, index, 1)
+    log.fsync()
+    reads, read = [], SimulatedFile.read
+    monkeypatch.setattr(SimulatedFile, "read", lambda *given: reads.append(given) or read(*given))
+    assert (len(contents(log)), len(reads)) == (5, 3)
+
+
+def test_every_change_of_the_memberships_has_a_new_version() -> None:
+    log, membership = opened(SimulatedDisk()), bytes([EntryKind.MEMBERSHIP])
+    versions = {log.memberships_version}
+    for change, expected in (
+        (lambda: log.add(membership, 1, 1), [1]),
+        (lambda: log.add(membership, 2, 1), [1, 2]),
+        (lambda: log.add(b"x", 2, 2), [1]),
+        (lambda: (log.seal(), log.add(membership, 3, 2), log.fsync()), [1, 3]),
+        (lambda: log.compact(3), [3]),
+        (lambda: log.begin_after(9, 3), []),
+    ):
+        change()
+        assert log.memberships == expected
+        assert log.memberships_version not in versions
+        versions.add(log.memberships_version)
+
+
+def test_a_prepared_segment_is_usable_on_a_full_disk() -> None:
+    disk = SimulatedDisk()
+    log = opened(disk, segment_bytes=16384)
+    for index, files_count in ((1, 1), (2, 2)):  # less than half full, and then more
+        log.add(b"x" * 7000, index, 1)
+        log.fsync()
+        log.prepare()
+        assert len(disk.names(DIRECTORY)) == files_count
+    disk.capacity_bytes = disk.used_bytes()
+    assert log.reserve(7000)
+
+
+@pytest.mark.parametrize("size", range(3900, 4096, 16))
+def test_a_reserved_entry_needs_no_further_space(size: int) -> None:
+    disk = SimulatedDisk()
+    log = opened(disk, segment_bytes=16384)
+    log.add(b"x" * 12288, 1, 1)
+    assert log.reserve(size)
+    disk.capacity_bytes = disk.used_bytes()
+    log.add(b"y" * size, 2, 1)
+    log.fsync()
+    assert b"y" * size in disk.open(log.path).read(16384, 0)
+
+
+def test_the_first_entry_can_be_replaced() -> None:
+    log = opened(SimulatedDisk())
+    for term in (1, 2):
+        log.add(b"x", 1, term)
+        assert log[0] == (b"x", 1, term)

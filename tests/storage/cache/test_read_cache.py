@@ -26,6 +26,7 @@ from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import store as mvcc
 from storage.mvcc.store import VersionedStore
 from storage.view import StorageView
+from tests.storage.test_view import event
 
 PLACES = [keys.prefix(1000, 0), keys.prefix(1000, 1)]
 GROUPS = [place + bytes([group]) for place in PLACES for group in (1, 2)]
@@ -262,3 +263,83 @@ def test_a_scan_across_indexes_sees_a_write_to_any_of_them(
             found += scan.fetch(1000)
         assert found == sorted(rows.items(), reverse=reverse)
     view.close()
+
+
+TABLE = [PLACES[0] + bytes([number]) for number in range(1, 41)]
+ROW_RANGE = ("range", TABLE[0], TABLE[-1], False, 100)
+
+
+@pytest.fixture
+def loaded(tmp_path: Path) -> Iterator[StorageView]:
+    """Yield a storage view with empty caches, in which every key of `TABLE` has `ROWS[1]` at snapshot 10."""
+    view = StorageView(tmp_path / "view")
+    view.apply([event(1, [(key, ROWS[1], int(WriteKind.INSERT)) for key in TABLE])])
+    view.store.drop_caches()
+    yield view
+    view.close()
+
+
+def updates(written: list[bytes]) -> list[tuple[bytes, bytes, int]]:
+    return [(key, ROWS[2], int(WriteKind.UPDATE)) for key in written]
+
+
+def has_row_page(view: StorageView) -> bool:
+    pages = view.store.cache.of(TABLE[0]).pages
+    return pages is not None and pages.at(TABLE[0]) is not None
+
+
+def test_no_row_page_is_kept_until_staged_rows_have_moved(loaded: StorageView) -> None:
+    loaded.stage(2, updates(TABLE[:20]))
+    loaded.publish(event(2, [], part=1))
+    expected = dict.fromkeys(TABLE, ROWS[1]) | dict.fromkeys(TABLE[:20], ROWS[2])
+    assert loaded.store.layers
+    while loaded.store.layers:
+        read_all(loaded.store, [ROW_RANGE], expected, 20)
+        assert not has_row_page(loaded)
+        loaded.move()
+    read_all(loaded.store, [ROW_RANGE] * 2, expected, 20)
+    assert has_row_page(loaded)
+
+
+def test_a_row_page_does_not_take_a_part_of_an_event(loaded: StorageView) -> None:
+    read_all(loaded.store, [ROW_RANGE], dict.fromkeys(TABLE, ROWS[1]), 10)
+    assert has_row_page(loaded)
+    loaded.apply([event(2, updates(TABLE[:1]), more=True)])
+    assert not has_row_page(loaded)
+
+
+@pytest.mark.parametrize("snapshots", [(10, 20), (20, 10)])
+def test_a_join_caches_only_rows_that_all_snapshots_share(loaded: StorageView, snapshots: tuple[int, int]) -> None:
+    loaded.apply([event(2, updates(TABLE[:1]))])
+    for snapshot in snapshots:
+        found = [loaded.store.get_joined(key, snapshot) for key in (*TABLE[:2], PLACES[0] + b"missing")]
+        assert found == [ROWS[1] if snapshot == 10 else ROWS[2], ROWS[1], None]
+    assert loaded.store.get_known([TABLE[1], TABLE[0]], 20) == [ROWS[1]]
+
+
+def test_an_event_after_a_large_one_in_the_same_batch_invalidates_its_rows(loaded: StorageView) -> None:
+    assert loaded.store.get_each(TABLE[:1], 10) == [ROWS[1]]
+    others = [keys.prefix(1001, 0) + number.to_bytes(2) for number in range(read_cache.EVENT_WRITES_MAX + 1)]
+    loaded.apply([event(2, updates(others)), event(3, updates(TABLE[:1]))])
+    assert loaded.store.get_each(TABLE[:1], 30) == [ROWS[2]]
+
+
+def test_a_cleared_cache_frees_all_its_memory_in_steps(loaded: StorageView) -> None:
+    cache = loaded.store.cache
+    loaded.store.get_each(TABLE, 10)
+    read_all(loaded.store, [("columns", (0, 1), None, False, 0)], dict.fromkeys(TABLE, ROWS[1]), 10)
+    rows = cache.of(TABLE[0]).rows
+    assert 0 < cache.column_bytes < cache.used_bytes
+    cache.clear()
+    assert (cache.used_bytes, len(rows)) == (0, len(TABLE))
+    assert not all(cache.free_some() for _ in TABLE)
+    assert not rows
+
+
+def test_the_pages_of_the_least_recently_used_table_are_evicted() -> None:
+    cache = read_cache.ReadCache(column_bytes_max=200)
+    first, second = cache.pages(b"first"), cache.pages(b"second")
+    first.bytes, second.bytes, cache.column_bytes = 100, 100, 200
+    cache.pages(b"first")
+    assert cache.has_room(cache.pages(b"third"), 100)
+    assert (first.is_kept, second.is_kept) == (True, False)
