@@ -14,7 +14,7 @@ zero. These three properties let `scan` classify the first invalid record as one
   acknowledged data is lost.
 - *Corrupt*: bytes changed after they were durable. `CorruptData` gives the file, offset and reason, and the node
   stops. A damaged tail is never mistaken for a torn one, unless the damage zeroes whole sectors of the very last
-  batch, which the file alone cannot reveal.
+  batch, or the damaged record's own payload fills a sector with zeros. The file alone cannot reveal these cases.
 """
 
 from __future__ import annotations
