@@ -45,14 +45,14 @@ class BackgroundJob:
         self.meter = Meter()
         self.loop = asyncio.get_running_loop()
         self.woken = asyncio.Event()
-        self.deferred: list[Any] = []
+        self.pending: list[Any] = []
         self.keys: dict[Any, Any] = {}
         self.random = random.Random(0)
         self.worker_side: Any = None
         self.sequences: Any = self
         self._deliver = deliver
         self._transport: asyncio.Transport | None = None
-        self.connection = self.block = self.context = self.replies = self.tasks = self.counts = self
+        self.connection = self.block = self.context = self.replies = self.tasks = self.counts = self.constraints = self
 
     def send(self, data: bytes) -> None:
         """Send `data` to the node if called in the worker, or to the consumer if called in the node."""

@@ -28,7 +28,7 @@ TARGETS = {
     ),
     "frontend/transaction": Target(
         "transaction.py write_buffer.py visibility.py read_set.py proposals.py locks.py",
-        """frontend/transaction frontend/gateway/test_lock_manager.py frontend/sql/test_write_only_buffer.py
+        """frontend/transaction frontend/services/test_lock_manager.py frontend/sql/test_write_only_buffer.py
         compat/test_interleavings.py::test_fixed_interleaving_matches_postgresql """
         + _scripts("transactions transactional_ddl foreign_keys triggers"),
     ),
