@@ -421,8 +421,9 @@ def _cast(types: Types, oid: int) -> str:
     """Return the cast, if one is needed, for a literal that is compared with a key column of this type."""
     if oid in _UNCAST:
         return ""
-    names = ["pg_catalog", types.fact(oid).name] if oid < oids.FIRST_USER_OID else types.qualified_name(oid)
-    return "::" + ".".join(map(quote_identifier, names))
+    if oid < oids.FIRST_USER_OID:
+        return f"::pg_catalog.{quote_identifier(types.fact(oid).name)}"
+    return f"::{types.written(oid)}"
 
 
 def _literal(text: str | None) -> str:

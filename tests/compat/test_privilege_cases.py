@@ -284,6 +284,21 @@ def test_all_in_schema_includes_the_functions_of_an_extension(boreal: Server, or
         assert reader.run("SELECT vector_norm('[1]')").sqlstate == "42501"
 
 
+def test_a_routine_cannot_share_the_signature_of_an_extensions_function(boreal: Server, oracle: Oracle) -> None:
+    """The oracle lacks the extension. A dump could not name such a routine, so its restorer would become its owner."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        session, create = pair.connect().boreal, "CREATE FUNCTION {}.similarity(text, text) RETURNS int RETURN 1"
+        for sql, sqlstate in (
+            (f"CREATE SCHEMA r; {create.format('r')}", None),
+            ("CREATE EXTENSION pg_trgm SCHEMA r", "42723"),
+            ("CREATE EXTENSION pg_trgm", None),
+            (create.format("public"), "42723"),
+            ("ALTER FUNCTION r.similarity SET SCHEMA public", "42723"),
+            ("ALTER EXTENSION pg_trgm SET SCHEMA r", "42723"),
+        ):
+            assert session.run(sql).sqlstate == sqlstate, sql
+
+
 def test_the_view_of_an_extension_cannot_be_replaced(boreal: Server, oracle: Oracle) -> None:
     """The oracle lacks the extension."""
     with Pair(boreal.dsn, oracle.dsn) as pair:

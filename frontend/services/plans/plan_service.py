@@ -42,7 +42,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, without_comments
 from frontend.sql.parser.parameter_lists import ParameterLists, parse_lists
-from frontend.sql.parser.statements import Parsed, parse
+from frontend.sql.parser.statements import Parsed, parse, parse_type
 from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
 from frontend.sql.plan.required_privileges import check_author, denial_message
 from frontend.sql.plan.snapshot_privileges import Snapshot, history_denial
@@ -477,13 +477,11 @@ class PlanService:
 
     def plan_cast(self, context: PlanningContext, expression: ast.Expression, type_oid: int) -> PlannedStatement:
         """Plan a column-free expression that is cast to a type, as needed for an argument of EXECUTE."""
-        is_builtin = is_known_type(type_oid)
-        names = (
-            ["pg_catalog", type_by_oid(type_oid).name]
-            if is_builtin
-            else Types(context.catalog).qualified_name(type_oid)
-        )
-        cast = ast.Cast(operand=expression, type=ast.TypeName(names=names))
+        if is_known_type(type_oid):
+            name = ast.TypeName(["pg_catalog", type_by_oid(type_oid).name])
+        else:
+            name = parse_type(Types(context.catalog).written(type_oid))
+        cast = ast.Cast(operand=expression, type=name)
         return self.plan_inner(context, ast.Select(targets=[ast.Target(expression=cast)]), NO_ARGUMENTS)
 
 

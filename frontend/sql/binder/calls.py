@@ -21,7 +21,7 @@ from frontend.sql.binder.collations import inherit, input_collation, name_of_col
 from frontend.sql.binder.expressions import bind, binds, shifted
 from frontend.sql.binder.operations import call, call_by_name, require_equality, signature
 from frontend.sql.binder.polymorphism import unify
-from frontend.sql.binder.range_constructors import construct
+from frontend.sql.binder.range_constructors import construct, with_constructors
 from frontend.sql.binder.resolution import Candidate, call_signature, find_function, missing_function, visible_functions
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.types import POLYMORPHIC
@@ -91,6 +91,8 @@ def bind_any_call(
     names: Sequence[str] = node.names if named_by is None else ["pg_catalog", name]
     if not node.oid:
         procs = visible_functions(binding, names, position)
+        if binding.catalog.types:
+            procs = with_constructors(binding, names, procs)
     else:  # An overload that was added later must not take the call over.
         is_type = is_user_type(node.oid) or binding.catalog.relation_of_type(node.oid) is not None
         procs = [] if is_type else [function_by_oid(binding.catalog, node.oid)]
@@ -99,18 +101,19 @@ def bind_any_call(
         is_exact = any(_takes_exactly(proc, given[0]) or proc.oid == node.oid for proc in procs)
         as_cast = None if is_exact else _function_style_cast(binding, names, arguments[0], position)
         if as_cast is not None:
-            if binding.spelling is not None and not binding.view_depth:
-                binding.spelling.cast_calls[position] = as_cast.type
+            _note_cast_call(binding, position, as_cast.type)
             return as_cast
     candidate = find_function(binding, names, given, argument_names, node.variadic, position, procs)
-    if candidate is None:
-        if len(arguments) == 1 and not argument_names and not node.star:
+    if candidate is None or is_user_type(candidate.proc.oid):
+        if candidate is not None:
+            names = binding.types.qualified_name(candidate.proc.oid)
+        elif len(arguments) == 1 and not argument_names and not node.star:
             field = _field_of(query, arguments[0], name, position)
             if field is not None:
+                _note_cast_call(binding, position, 0)
                 return field
-        constructed = _constructed_range(query, node, arguments, argument_names)
-        if constructed is not None:
-            return constructed
+        if is_plain and not argument_names and (made := construct(binding, names, arguments, node.variadic, position)):
+            return made
         raise missing_function(binding, node.names, given, argument_names, position)
     proc = candidate.proc
     binding.use_function(proc)
@@ -156,7 +159,9 @@ def bind_any_call(
         )
     if proc.name == "pg_collation_for":
         converted = [name_of_collation(binding, converted[0])]
-    bound = call(binding, proc, result, converted, variadic=node.variadic, position=position)
+    bound = call(
+        binding, proc, result, converted, variadic=node.variadic and proc.variadic == oids.ANY, position=position
+    )
     return replace(bound, columns=columns) if columns else bound
 
 
@@ -186,12 +191,9 @@ def note_call(binding: StatementBinding, candidate: Candidate, given: Sequence[i
             spelling.variadic_counts[position] = candidate.variadic_count
 
 
-def _constructed_range(
-    query: Query, node: ast.FunctionCall, arguments: Sequence[logical.Expression], argument_names: Sequence[str]
-) -> logical.Expression | None:
-    if argument_names or node.star or node.distinct or node.order_by or node.filter or node.over or node.within_group:
-        return None
-    return construct(query.binding, node.names, arguments, node.variadic, node.position)
+def _note_cast_call(binding: StatementBinding, position: int, type_oid: int) -> None:
+    if binding.spelling is not None and not binding.view_depth:
+        binding.spelling.cast_calls[position] = type_oid
 
 
 def output_columns(binding: StatementBinding, proc: Proc, given: Sequence[int]) -> tuple[logical.Column, ...]:
@@ -248,6 +250,10 @@ def _function_style_cast(
         if path is None or path.method not in ("binary", "io"):
             return None
         if path.method == "io" and binding.types.is_row(argument.type) and binding.types.category(target) == "S":
+            return None
+    elif target >= oids.FIRST_USER_OID and not isinstance(argument, logical.Constant):
+        binding.need_literals()
+        if binding.types.category(target) != "S":
             return None
     return coerce_to(binding, argument, target, -1, "e", position)
 

@@ -129,7 +129,7 @@ def _current(catalog: Catalog, reference: Reference) -> Hashable:
             return written_name(catalog, function_by_oid(catalog, oid)) if exists else None
         case ObjectReference(kind="type" | "constructor", oid=oid):
             record = catalog.user_type(oid) or catalog.relation_of_type(oid)
-            return tuple(Types(catalog).qualified_name(oid)) if record else None
+            return record and (*Types(catalog).qualified_name(oid), record.name)
         case ObjectReference(kind=kind, oid=oid):
             item: Any = objects.get(oid)
             if kind == "row":
@@ -225,10 +225,13 @@ class _Renaming:
                         node.names[len(_qualifier(node)) - 2] = now[0]
                 name.catalog, (name.schema, name.name) = None, now
             case ObjectReference(kind="type"):
-                self.at(position, ast.TypeName).names = list(now)
+                written = self.at(position, ast.TypeName)
+                written.names = [now[0], now[2]]
+                if now[1] != now[2]:  # Another type can take the name of an array type.
+                    written.dimensions = [-1]
             case ObjectReference(kind="function" | "constructor"):
                 call = self.at(position, ast.FunctionCall)
-                call.names, call.oid, call.shown_casts = list(now), reference.oid, reference.shown_casts
+                call.names, call.oid, call.shown_casts = list(now[:2]), reference.oid, reference.shown_casts
             case ObjectReference(kind="collation"):
                 ast.collation_of(self.at(position, (ast.Collate, ast.RecordColumn)))[:] = now
             case ObjectReference(kind="operator"):

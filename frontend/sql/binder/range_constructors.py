@@ -1,6 +1,6 @@
 """Constructor functions of user-defined range types, such as floatrange(1, 2).
 
-They are looked up by type name, after all of PostgreSQL's built-in functions. The call runs the constructor of a
+They are looked up by type name, and compete with functions as overloads. The call runs the constructor of a
 built-in range type: all range types share one implementation, which builds a value of the call's result type.
 """
 
@@ -8,16 +8,45 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from frontend.builtin.procs import proc_by_signature
+from msgspec.structs import replace
+
+from frontend.builtin.lookup import functions_named, searched_schemas
+from frontend.builtin.procs import Proc, proc_by_signature
 from frontend.sql.binder.coercion import can_coerce, coerce
 from frontend.sql.binder.operations import call
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
 from frontend.types import oids
+from storage.catalog.objects import UserMultirange, UserRange, is_temporary
 from storage.catalog.type_oids import is_user_type
 
 _RANGES = {2: "numrange(numeric,numeric)", 3: "numrange(numeric,numeric,text)"}
 _MULTIRANGES = ("nummultirange()", "nummultirange(_numrange)")
+
+
+def with_constructors(binding: StatementBinding, names: Sequence[str], procs: list[Proc]) -> list[Proc]:
+    """Return the functions of a name with its constructors, in search order. A constructor has the OID of its type."""
+    catalog, name = binding.catalog, names[-1]
+    if not any(isinstance(each, UserRange | UserMultirange) for each in catalog.named(name)):
+        return procs
+    found: list[Proc] = []
+    for schema, record in searched_schemas(catalog, binding.search_path, names):
+        made = catalog.type(record.oid, name) if record and (len(names) > 1 or not is_temporary(record.oid)) else None
+        if isinstance(made, UserRange):
+            pair = made.subtype, made.subtype
+            found += [_constructor(schema, made, each) for each in (pair, (*pair, oids.TEXT))]
+        elif isinstance(made, UserMultirange):
+            found += [_constructor(schema, made, each) for each in ((), (made.range,))]
+            found.append(replace(_constructor(schema, made, (binding.types.array(made.range),)), variadic=made.range))
+        found += [each for each in functions_named(catalog, (), (schema, name)) if each in procs]
+    return found
+
+
+def _constructor(schema: str, made: UserRange | UserMultirange, arguments: tuple[int, ...]) -> Proc:
+    model = proc_by_signature(_RANGES[2])
+    assert model is not None
+    name = f"{schema}.{made.name}"
+    return replace(model, oid=made.oid, name=name, argument_types=arguments, argument_count=len(arguments))
 
 
 def construct(

@@ -274,9 +274,10 @@ def find_function(
     Args:
         procs: The functions to choose from (`visible_functions`). None means those of pg_catalog.
     """
-    given = [binding.types.plain(oid) for oid in given] if procs is None else _argument_types(binding, procs, given)
     builtin = procs_by_name(names[-1])
     is_cached = not argument_names and (procs is None or procs == builtin)
+    if is_cached:  # No built-in function takes a domain.
+        given = [binding.types.plain(oid) for oid in given]
     key = (names[-1], tuple(given), variadic)
     if is_cached and (known := _function_cache.get(key)) is not None:
         return known
@@ -294,12 +295,6 @@ def find_function(
     if is_cached and all(oid in facts for oid in given):
         _function_cache[key] = chosen
     return chosen
-
-
-def _argument_types(binding: StatementBinding, procs: Sequence[Proc], given: Sequence[int]) -> list[int]:
-    """Return the argument types with domains replaced by their base types, unless a function takes exactly them."""
-    is_exact = any(proc.argument_types == tuple(given) for proc in procs)
-    return list(given) if is_exact else [binding.types.plain(oid) for oid in given]
 
 
 def visible_functions(binding: StatementBinding, names: Sequence[str], position: int) -> list[Proc]:

@@ -117,7 +117,7 @@ class ResolvedShorthand:
         items: (source, columns) of each FROM item that is a relation or function, by its text position.
         scoped: (FROM item, column or None for the whole row) for each column name, by its text position.
         variadic_counts: For those of `routines` that collect arguments into an array, their number.
-        cast_calls: The type of each call that is a cast, by its text position.
+        cast_calls: The type of each call that is a cast, or 0 if it selects a field, by its text position.
         rows: The composite type to which each anonymous row is converted, by its text position.
     """
 

@@ -318,7 +318,7 @@ class Types:
         for schema, record in searched_schemas(self._catalog, search_path, names):
             if schema == "pg_catalog":
                 oid = type_oids_by_name().get(name)
-                if oid is not None:
+                if oid is not None or (name.startswith("pg_") and _is_catalog_type([name])):
                     return oid
             if record is not None and not (is_call and len(names) == 1 and record is self._catalog.temporary_schema):
                 found = self._named(record.oid, name)

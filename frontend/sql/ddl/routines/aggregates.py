@@ -10,6 +10,8 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from frontend.access.privileges import denied
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError, unsupported
@@ -169,8 +171,8 @@ def _support_function(
     procs = [proc for proc in visible_functions(binding, parts, 0) if proc.argument_count == len(given)]
     shown = shown_signature(environment, parts, given)
     if POLYMORPHIC.isdisjoint(given):
-        candidate = find_function(binding, parts, given, variadic=any(proc.variadic for proc in procs), procs=procs)
-        proc = None if candidate is None else candidate.proc
+        candidate = find_function(binding, parts, given, procs=[replace(each, variadic=0) for each in procs])
+        proc = next((each for each in procs if candidate and each.oid == candidate.proc.oid), None)
     else:
         procs.sort(key=lambda proc: proc.argument_types != tuple(given))
         proc = next((each for each in procs if all(map(_accepts, each.argument_types, given))), None)

@@ -20,7 +20,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import is_key
 from frontend.sql.binder.column_names import label
-from frontend.sql.binder.definitions import replace_node
+from frontend.sql.binder.definitions import range_name, replace_node
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.stored_expressions import has_changing_text
 from frontend.sql.binder.types import Types
@@ -216,19 +216,26 @@ def replace_shorthand(tree: ast.Node, binding: StatementBinding) -> None:
                 raise unsupported("a stored literal of type aclitem", hint="Use makeaclitem().")
             if catalog.relation_of_type(oid) is not None:
                 replace_node(casts.get(id(node), nodes), node, constructed(oid, value))
+    items = [(node, range_name(node)) for node in nodes if isinstance(node, ast.FunctionItem)]
     for node in reversed(nodes):
         if not isinstance(node, ast.FunctionCall):
             continue
-        if (oid := binding.spelling.cast_calls.get(node.position, 0)) >= oids.FIRST_USER_OID:
+        oid = binding.spelling.cast_calls.get(node.position, -1)
+        if not oid and not any(each.call is node for item, _ in items for each in item.calls):
+            replace_node(nodes, node, ast.FieldSelection(node.arguments[0], node.names[-1]))
+        elif oid >= oids.FIRST_USER_OID:
             replace_node(nodes, node, _cast(node.arguments[0], oid, types))
         elif count := binding.spelling.variadic_counts.get(node.position):
             node.oid, wanted = binding.spelling.routines[node.position]
-            if any(_may_truncate(types, each) for each in wanted[-count:] if each):
+            pairs = list(zip(node.arguments[-count:], wanted[-count:], strict=True))
+            if any(_may_truncate(types, each) for value, each in pairs if each and deparse_expression(value) != "NULL"):
                 feature = "a stored call whose variadic arguments are converted implicitly to a row or a limited length"
                 raise unsupported(feature, hint="Cast the arguments.")
-            pairs = zip(node.arguments[-count:], wanted[-count:], strict=True)
             array = ast.ArrayConstructor([_cast(value, each, types) if each else value for value, each in pairs])
             node.arguments[-count:], node.variadic = [array], True
+    for item, alias in items:
+        if alias and range_name(item) != alias:
+            item.alias = ast.Alias(alias)
     for target, name in labels:
         if label(target.expression, {}) != name:
             target.alias = name

@@ -62,8 +62,6 @@ class _Relations(RecordKind[Relation]):
             raise names.not_a(found, node.kind)
         if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
             raise names.duplicate_relation(node.new_name)
-        if isinstance(found, Table | View):
-            names.require_no_type(environment, found.schema, node.new_name)
         _move(environment, found, msgspec.structs.replace(found, name=node.new_name))
 
     def set_schema(self, environment: DdlEnvironment, node: ast.SetSchema) -> None:
@@ -121,6 +119,8 @@ def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> Non
     draft = environment.draft
     if isinstance(before, Index) and before.constraint:
         draft.put(_with_constraint_name(draft.catalog.table(before.table), before.constraint, after.name))
+    if isinstance(after, Table | View):
+        names.require_no_type(environment, after.schema, after.name)
     draft.put(after)
 
 
