@@ -11,6 +11,7 @@ import pytest
 from tests.compat.random_security.sessions import Pair
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.soak import SOAK
 
 SETUP = """
 CREATE DOMAIN d AS text; CREATE DOMAIN outer_d AS text CHECK (VALUE::d <> ''); CREATE TYPE c AS (a varchar(9));
@@ -46,7 +47,7 @@ PLACES = {
 }
 
 
-@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("place", PLACES if SOAK else ["policy", "view"])
 @pytest.mark.parametrize("condition", CHANGES)
 def test_the_row_stays_hidden(boreal: Server, oracle: Oracle, condition: str, place: str) -> None:
     with Pair(boreal.dsn, oracle.dsn) as pair:

@@ -21,6 +21,7 @@ from frontend.session.commands.transactions import require_outside_block
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
+from frontend.sql.ddl import invariants
 from frontend.sql.ddl.administration import schemas
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import EXECUTORS, Batch, DdlEnvironment, QueryRun, Steps, executes
@@ -178,6 +179,7 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
             if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:
                 yield from table_rewrite.release_row_key(environment, table)
         touched = list(dict.fromkeys(draft.touched[start:]))
+        invariants.check(environment, before, touched)
         definitions.add_references(environment, before, touched)
         _require_complete(draft, touched)
         _require_matching_partitions(before, draft.catalog, touched)

@@ -15,8 +15,10 @@ from frontend.builtin.procs import Proc, proc_by_signature
 from frontend.sql.binder.coercion import can_coerce, coerce
 from frontend.sql.binder.operations import call
 from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical
 from frontend.types import oids
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import UserMultirange, UserRange, is_temporary
 from storage.catalog.type_oids import is_user_type
 
@@ -31,22 +33,24 @@ def with_constructors(binding: StatementBinding, names: Sequence[str], procs: li
         return procs
     found: list[Proc] = []
     for schema, record in searched_schemas(catalog, binding.search_path, names):
-        made = catalog.type(record.oid, name) if record and (len(names) > 1 or not is_temporary(record.oid)) else None
-        if isinstance(made, UserRange):
-            pair = made.subtype, made.subtype
-            found += [_constructor(schema, made, each) for each in (pair, (*pair, oids.TEXT))]
-        elif isinstance(made, UserMultirange):
-            found += [_constructor(schema, made, each) for each in ((), (made.range,))]
-            found.append(replace(_constructor(schema, made, (binding.types.array(made.range),)), variadic=made.range))
+        if record is not None and (len(names) > 1 or not is_temporary(record.oid)):
+            found += constructors_of(catalog, record.oid, name)
         found += [each for each in functions_named(catalog, (), (schema, name)) if each in procs]
     return found
 
 
-def _constructor(schema: str, made: UserRange | UserMultirange, arguments: tuple[int, ...]) -> Proc:
-    model = proc_by_signature(_RANGES[2])
+def constructors_of(catalog: Catalog, schema_oid: int, name: str) -> list[Proc]:
+    """Return the constructors of the range or multirange type with this name, or [] if there is no such type."""
+    made, model = catalog.type(schema_oid, name), proc_by_signature(_RANGES[2])
+    if isinstance(made, UserRange):
+        shapes = [([made.subtype] * 2, 0), ([made.subtype, made.subtype, oids.TEXT], 0)]
+    elif isinstance(made, UserMultirange):
+        shapes = [([], 0), ([made.range], 0), ([Types(catalog).array(made.range)], made.range)]
+    else:
+        return []
     assert model is not None
-    name = f"{schema}.{made.name}"
-    return replace(model, oid=made.oid, name=name, argument_types=arguments, argument_count=len(arguments))
+    model = replace(model, oid=made.oid, name=f"{catalog.objects[schema_oid].name}.{name}")
+    return [replace(model, argument_types=(*each,), argument_count=len(each), variadic=last) for each, last in shapes]
 
 
 def construct(

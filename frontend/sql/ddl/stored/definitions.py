@@ -17,7 +17,6 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.installed_extensions import installed_functions
-from frontend.builtin.lookup import functions_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.definitions import attributes_of, stored_expression
@@ -39,8 +38,6 @@ from storage.catalog.objects import (
     Routine,
     Schema,
     Table,
-    UserMultirange,
-    UserRange,
     UserType,
     View,
     is_temporary,
@@ -76,10 +73,6 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
         item, old = draft.catalog.objects.get(oid), before.objects.get(oid)
         if item is None:
             continue
-        if isinstance(item, Routine | Extension) and (names := set(_changed_names(draft.catalog, old, oid))):
-            _refuse_duplicates(draft.catalog, item.schema, names)
-            if isinstance(item, Routine):
-                _refuse_false_constructor(environment, item)
         known = set(definitions_of(old) if old is not None else ())
         new = [each for each in definitions_of(item) if each not in known]
         stored = {each: _resolved(draft.catalog, environment.context, item, each) for each in new}
@@ -170,23 +163,6 @@ def meaning_in(catalog: Catalog, table: Table, stored: str | None) -> str | None
     definition = Definition(part="object", number=0, stored=stored, table=table.oid)
     tree = stored_expression(catalog, _resolved(catalog, plain_context(catalog), table, definition))
     return f"{deparse_expression(tree)} {[call.oid for call in _calls(tree)]}"
-
-
-def _refuse_duplicates(catalog: Catalog, schema: int, names: Iterable[str]) -> None:
-    """Raise 42723 if a routine has the signature of an extension's function, so that a dump could not name it."""
-    for name in names if schema in catalog.objects else ():
-        signatures = [
-            proc.argument_types for proc in functions_named(catalog, (), (catalog.objects[schema].name, name))
-        ]
-        if len(set(signatures)) < len(signatures):
-            raise SqlError("42723", f'function "{name}" already exists with same argument types')
-
-
-def _refuse_false_constructor(environment: DdlEnvironment, routine: Routine) -> None:
-    """Raise 42501 if a routine could take over the calls of the constructor of another role's range type."""
-    made = environment.draft.catalog.type(routine.schema, routine.name)
-    if isinstance(made, UserRange | UserMultirange) and not environment.context.principal.owns(made):
-        raise SqlError("42501", f"must be owner of type {made.name} to overload its constructor")
 
 
 def _with_calls_of(source: Any, tree: Any) -> Any:

@@ -1,0 +1,74 @@
+"""The rules that every changed object must meet at the end of a DDL statement, whichever statement that is.
+
+The dump of a catalog that breaks one cannot be restored. An object that an earlier release has stored in such a state
+can still be changed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from frontend.builtin.lookup import functions_named, with_inner_types
+from frontend.errors import SqlError
+from frontend.sql.binder.range_constructors import constructors_of
+from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
+from storage.catalog.objects import CatalogObject, Extension, Routine, Table, UserMultirange, UserRange, View
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment
+    from storage.catalog.catalog import Catalog
+
+
+def check(environment: DdlEnvironment, before: Catalog, oids: Iterable[int]) -> None:
+    """Raise the error for the first rule that one of these objects breaks, and did not break in `before`."""
+    catalog = environment.draft.catalog
+    for item in filter(None, map(catalog.objects.get, oids)):
+        old = before.objects.get(item.oid)
+        for violation in _violations(catalog, item):
+            if old is None or violation not in _violations(before, old):
+                raise SqlError(*violation)
+        if isinstance(item, Routine | UserRange | UserMultirange) and (
+            old is None or (getattr(old, "schema", 0), old.name) != (item.schema, item.name)
+        ):
+            _require_own_overloads(environment, item)
+
+
+def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, str]]:
+    """Yield (SQLSTATE, message) for each rule that an object breaks."""
+    if isinstance(item, Table):
+        for column in item.columns:
+            if column.name in SYSTEM_COLUMN_NAMES and not column.dropped:
+                yield "42701", f'column name "{column.name}" conflicts with a system column name'
+        for name, count in Counter([each.name for each in item.all_constraints]).items():
+            if count > 1:
+                yield "42710", f'constraint "{name}" for relation "{item.name}" already exists'
+    elif isinstance(item, View):
+        if any(each.oid == item.oid for each in with_inner_types(catalog, [each.type for each in item.columns])):
+            yield "42P16", f"composite type {item.name} cannot be made a member of itself"
+    elif isinstance(item, Extension):
+        for other in (*catalog.all_members(Routine), *catalog.types):
+            if other.schema == item.schema:
+                yield from _violations(catalog, other)
+    elif isinstance(item, Routine | UserRange | UserMultirange):
+        if not isinstance(item, Routine) and catalog.type(item.schema, item.name) is not item:
+            yield "42710", f'type "{item.name}" already exists'
+        procs = functions_named(catalog, (), (catalog.objects[item.schema].name, item.name))
+        procs += constructors_of(catalog, item.schema, item.name)
+        if len({each.argument_types for each in procs}) < len(procs):
+            yield "42723", f'function "{item.name}" already exists with same argument types'
+
+
+def _require_own_overloads(environment: DdlEnvironment, item: Routine | UserRange | UserMultirange) -> None:
+    """Raise 42501 if a range's constructor and another role's routine would overload each other.
+
+    The stored call of a constructor has no casts that would select the same overload in a restore.
+    """
+    catalog = environment.draft.catalog
+    made = catalog.type(item.schema, item.name)
+    if made is item:
+        if any(each.owner != item.owner for each in catalog.members(Routine, item.schema, item.name)):
+            raise SqlError("42501", f"the constructor of type {item.name} would overload another role's function")
+    elif isinstance(made, UserRange | UserMultirange) and not environment.context.principal.owns(made):
+        raise SqlError("42501", f"must be owner of type {made.name} to overload its constructor")
