@@ -63,7 +63,7 @@ class NodeProcess:
     def launch(self) -> None:
         """Start the process without waiting for it."""
         self._launched_at = time.perf_counter()
-        self.directory.mkdir(parents=True, exist_ok=True)
+        self.directory.mkdir(0o700, parents=True, exist_ok=True)
         options = ["--data", str(self.data), "--pg-port", str(self.port), "--http-port", str(self.http_port)]
         with self.log.open("ab") if self.log else nullcontext() as log:
             self.process = self._spawn(options, log)

@@ -1,7 +1,7 @@
 """The PostgreSQL extensions that CREATE EXTENSION can install, as described by their control files and scripts.
 
 An extension's functions are ordinary pg_proc entries named `extension.function`. They are visible only in databases
-that have the extension installed (`frontend.sql.binder.extensions`). Calling one that has no implementation in
+that have the extension installed (`frontend.builtin.installed_extensions`). Calling one that has no implementation in
 `frontend/sql/functions` raises an error that names it. Their OIDs are below the range of user objects, so they are the
 same in every database.
 

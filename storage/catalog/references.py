@@ -48,7 +48,7 @@ class ObjectReference(_Reference, frozen=True, tag="object"):
         kind: "constructor" is a type that is called like a function. The `oid` of an operator is that of its
             extension. "row" is the table or routine whose name qualifies the definition's own columns or parameters.
         name: For "row", that name.
-        shown_casts: For "function", the indexes of the arguments whose casts in the text are implicit.
+        shown_casts: For a call, the indexes of the arguments whose casts in the text are implicit.
     """
 
     kind: Literal["relation", "type", "function", "constructor", "collation", "operator", "row"]

@@ -82,6 +82,11 @@ def construct(
     if not all(can_coerce(binding, item.type, target, "i") for item, target in zip(arguments, given, strict=True)):
         return None
     converted = [coerce(binding, item, target, "i") for item, target in zip(arguments, given, strict=True)]
+    if binding.spelling is not None and not binding.view_depth:
+        pairs = zip(arguments, given, strict=True)
+        binding.spelling.routines[position] = oid, [0 if item.type == target else target for item, target in pairs]
+        if signature in _MULTIRANGES and len(arguments) > 1:
+            binding.spelling.variadic_counts[position] = len(arguments)
     if signature == _MULTIRANGES[1] and not variadic:
         gathered = logical.ArrayConstructor(type=types.array(kind.oid), elements=tuple(converted), position=position)
         converted = [gathered]

@@ -251,7 +251,7 @@ class Recording(StatementBinding):
                 if position in spelling.functions and node.names[-2:-1] not in (["sys"], ["information_schema"]):
                     yield ObjectReference(position, "function", spelling.calls[position], "", node.shown_casts)
             case ast.FunctionCall() if (oid := self.types.lookup(node.names, ()) or 0) >= FIRST_USER_OID:
-                yield ObjectReference(position, "constructor", oid)
+                yield ObjectReference(position, "constructor", oid, "", node.shown_casts)
             case ast.FunctionCall(arguments=[operand]):
                 yield from self._field(position, operand, node.names[-1])
             case ast.Operator() | ast.Quantified() | ast.OperatorName() if node.schema and position in self.extensions:

@@ -17,22 +17,16 @@ from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
 from storage.catalog.objects import CatalogObject, Extension, Routine, Table, UserMultirange, UserRange, View
 
 if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
     from storage.catalog.catalog import Catalog
 
 
-def check(environment: DdlEnvironment, before: Catalog, oids: Iterable[int]) -> None:
+def check(catalog: Catalog, before: Catalog, oids: Iterable[int]) -> None:
     """Raise the error for the first rule that one of these objects breaks, and did not break in `before`."""
-    catalog = environment.draft.catalog
     for item in filter(None, map(catalog.objects.get, oids)):
         old = before.objects.get(item.oid)
         for violation in _violations(catalog, item):
             if old is None or violation not in _violations(before, old):
                 raise SqlError(*violation)
-        if isinstance(item, Routine | UserRange | UserMultirange) and (
-            old is None or (getattr(old, "schema", 0), old.name) != (item.schema, item.name)
-        ):
-            _require_own_overloads(environment, item)
 
 
 def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, str]]:
@@ -58,17 +52,3 @@ def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, st
         procs += constructors_of(catalog, item.schema, item.name)
         if len({each.argument_types for each in procs}) < len(procs):
             yield "42723", f'function "{item.name}" already exists with same argument types'
-
-
-def _require_own_overloads(environment: DdlEnvironment, item: Routine | UserRange | UserMultirange) -> None:
-    """Raise 42501 if a range's constructor and another role's routine would overload each other.
-
-    The stored call of a constructor has no casts that would select the same overload in a restore.
-    """
-    catalog = environment.draft.catalog
-    made = catalog.type(item.schema, item.name)
-    if made is item:
-        if any(each.owner != item.owner for each in catalog.members(Routine, item.schema, item.name)):
-            raise SqlError("42501", f"the constructor of type {item.name} would overload another role's function")
-    elif isinstance(made, UserRange | UserMultirange) and not environment.context.principal.owns(made):
-        raise SqlError("42501", f"must be owner of type {made.name} to overload its constructor")

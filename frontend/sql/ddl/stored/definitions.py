@@ -150,7 +150,7 @@ def with_same_calls(catalog: Catalog, node: ast.Expression) -> str | None:
     text, references = deparse_expression(node), []
     for call in _calls(_with_calls_of(node, parse_expression(text))):
         if catalog.user_type(call.oid) or catalog.relation_of_type(call.oid):
-            references.append(ObjectReference(call.position, "constructor", call.oid))
+            references.append(ObjectReference(call.position, "constructor", call.oid, "", call.shown_casts))
         elif call.oid:
             references.append(ObjectReference(call.position, "function", call.oid, "", call.shown_casts))
     return joined(text, references)

@@ -1,5 +1,5 @@
 """The has_*_privilege functions and pg_has_role (PostgreSQL manual, table 9.72), built on
-`frontend.privileges.Principal`.
+`frontend.access.privileges.Principal`.
 
 Each function has six overloads, which are registered in a loop: the role is given by name, by OID or omitted (the
 current role), and the object by name or by OID. An unknown object OID yields NULL, whereas an unknown object name is an
