@@ -87,6 +87,18 @@ class FakeContext(Superuser):
         self.settings[name] = value
         return value
 
+    @contextmanager
+    def overridden(self, settings: Sequence[tuple[str, str]]) -> Iterator[None]:
+        before = self.settings, self.search_path
+        changed = dict(settings)
+        self.settings = self.settings | changed
+        if "search_path" in changed:
+            self.search_path = changed["search_path"].split(", ")
+        try:
+            yield
+        finally:
+            self.settings, self.search_path = before
+
     def next_sequence_value(self, sequence_oid: int) -> int:
         return 1
 
