@@ -192,6 +192,19 @@ def test_flipped_bit_in_the_raft_log(server: Server, place: str, part: str) -> N
     assert str(path) in str(report["error"])
 
 
+def test_flipped_bit_in_a_last_record_with_sectors_of_zeros(server: Server) -> None:
+    """The record looks torn, but the event log shows that it was committed."""
+    server.start()
+    with server.connect() as connection:
+        connection.execute("CREATE TABLE zeros AS SELECT decode(repeat('00', 1500), 'hex')")
+    assert server.stop() == 0
+    path = newest(server.data / "journal/raft", "raft-*.log")
+    last = records(path)[-1]
+    assert bytes(1500) in last.payload
+    flip(path, last.offset + HEADER_BYTES)
+    refuses_to_start(server, str(path.parent), "event log has applied")
+
+
 @pytest.mark.parametrize("place", ["middle", "last"] if SOAK else ["middle"])
 def test_flipped_bit_in_the_event_log(server: Server, place: str) -> None:
     path = newest(server.data / "journal/events", "events-*.log")
