@@ -189,6 +189,13 @@ def index_calls_routine(catalog: Catalog, index: Index) -> bool:
     return any(may_call_routine(catalog, text) for text in (index.predicate, *[part.expression for part in index.key]))
 
 
+CHECK_DOMAINS = frozenset({
+    "json_populate_record", "json_populate_recordset", "json_to_record", "json_to_recordset", "jsonb_populate_record",
+    "jsonb_populate_recordset", "jsonb_to_record", "jsonb_to_recordset", "pg_input_error_info", "pg_input_is_valid",
+    "hstore.populate_record",
+})  # fmt: skip
+"""The built-in functions that call the input function of a type that their caller chooses."""
+
 _CALLS_INDIRECTLY = re.compile("pg_input_|populate_record|_to_record|#=|ts_stat|ts_rewrite")
 """Matches the built-in functions and operators that can check any domain, or run a query."""
 

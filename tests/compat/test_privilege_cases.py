@@ -16,8 +16,8 @@ import pytest
 from psycopg import errors
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import CHECK_DOMAINS
 from frontend.sql import functions
-from frontend.sql.binder.statement import _CHECK_DOMAINS
 from tests.compat.random_security.sessions import Pair, Session
 from tests.oracle import Oracle
 from tests.server import ScaleOut, Server
@@ -353,7 +353,7 @@ def test_the_rows_of_a_temporary_table_are_not_relabeled(boreal: Server, oracle:
 def test_the_functions_that_check_domains_exist() -> None:
     functions.load()
     names = {signature.partition("(")[0] for signature in (*registry.SCALARS, *registry.SET_RETURNING)}
-    assert names >= _CHECK_DOMAINS
+    assert names >= CHECK_DOMAINS
 
 
 def test_an_update_notices_a_domain_behind_hstore(boreal: Server, oracle: Oracle) -> None:
@@ -367,3 +367,18 @@ def test_an_update_notices_a_domain_behind_hstore(boreal: Server, oracle: Oracle
         error = session.run("UPDATE t SET name = (NULL::c #= hstore('x', name)).x").error
         assert error is not None
         assert error[0] == "27000"
+
+
+@pytest.mark.parametrize("operand", ["pg_input_is_valid('1', 'r.d')::int", "('(1)'::text::r.c).x"])
+def test_a_domain_check_does_not_count_the_rows_behind_a_barrier(boreal: Server, oracle: Oracle, operand: str) -> None:
+    """PostgreSQL 16 runs the check once more if a hidden row matches."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        pair.connect().require(f"""{SETUP};
+            CREATE DOMAIN r.d AS int CHECK (r.tell(VALUE) = 1); CREATE TYPE r.c AS (x r.d);
+            CREATE TABLE t (who int, pin int, x int); INSERT INTO t VALUES (1, 1, 1), (9, 4711, 1);
+            CREATE VIEW v WITH (security_barrier) AS SELECT * FROM t WHERE who IN (TABLE o.parent);
+            GRANT SELECT ON v TO PUBLIC""")
+        reader = pair.connect("sec_reader").boreal
+        hidden, absent = [reader.run(f"SELECT FROM v WHERE pin = {pin} AND x = {operand}") for pin in (4711, 4712)]
+        assert hidden == absent
+        assert hidden.error is None

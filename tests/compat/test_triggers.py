@@ -143,6 +143,25 @@ def test_a_database_copy_renumbers_references_to_its_objects(node: Server) -> No
             admin.execute("CREATE DATABASE refused TEMPLATE renumbered")
 
 
+def test_a_database_copy_renumbers_references_inside_composite_values(node: Server) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE DATABASE nested")
+        with node.connect(dbname="nested") as original:
+            original.execute("""
+                CREATE TYPE c AS (gone int, r regclass, o oid); ALTER TYPE c DROP ATTRIBUTE gone;
+                CREATE TABLE t (one c, many c[]); INSERT INTO t VALUES ('(t,1)', '{"(t,2)",NULL}'), (NULL, NULL);
+                CREATE VIEW v AS SELECT one::text, many::text FROM t WHERE one = '(t,1)'::c""")
+        admin.execute("CREATE DATABASE nested_copy TEMPLATE nested")
+        with node.connect(dbname="nested_copy") as copied:
+            assert copied.execute("TABLE v").fetchall() == [("(t,1)", '{"(t,2)",NULL}')]
+            copied.execute("ALTER TABLE t RENAME TO u")
+            assert copied.execute("SELECT one FROM v").fetchall() == [("(u,1)",)]
+            copied.execute("CREATE TABLE p (r regclass) PARTITION BY LIST (r)")
+            copied.execute("CREATE TABLE p1 PARTITION OF p FOR VALUES IN ('u')")
+        with pytest.raises(errors.FeatureNotSupported, match='partition key of "p"'):
+            admin.execute("CREATE DATABASE refused TEMPLATE nested_copy")
+
+
 def test_routines_and_triggers_are_streamed_as_the_net_changes_of_one_transaction(node: Server) -> None:
     with node.connect() as admin:
         admin.execute("CREATE DATABASE streamed")

@@ -17,7 +17,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, cast
 
 from frontend.access.privileges import Principal
-from frontend.builtin.lookup import is_routine, may_call_routine
+from frontend.builtin.lookup import CHECK_DOMAINS, is_routine, may_call_routine
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
@@ -141,13 +141,6 @@ class ResolvedShorthand:
 
 _RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})
 """The built-in functions that run a query, by `Proc.source`."""
-
-_CHECK_DOMAINS = frozenset({
-    "json_populate_record", "json_populate_recordset", "json_to_record", "json_to_recordset", "jsonb_populate_record",
-    "jsonb_populate_recordset", "jsonb_to_record", "jsonb_to_recordset", "pg_input_error_info", "pg_input_is_valid",
-    "hstore.populate_record",
-})  # fmt: skip
-"""The built-in functions that call the input function of a type that their caller chooses."""
 
 
 class Variables(NamedTuple):
@@ -321,7 +314,7 @@ class StatementBinding:
             self.volatile = True
         if is_routine(proc.oid) or proc.source in _RUN_QUERIES:
             self.calls_routines = True
-        elif proc.name in _CHECK_DOMAINS:
+        elif proc.name in CHECK_DOMAINS:
             self.may_check_any_domain()
 
     def may_check_any_domain(self) -> None:

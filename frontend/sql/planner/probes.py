@@ -18,8 +18,11 @@ from collections.abc import Callable, Hashable, Mapping
 from typing import Any, NamedTuple
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import CHECK_DOMAINS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
+from storage.catalog.objects import FIRST_USER_OID
+from storage.catalog.type_oids import holds_labels
 
 PROBES_MAX = 24
 """Maximum number of probes per plan. Each costs a few microseconds per execution."""
@@ -27,8 +30,8 @@ PROBES_MAX = 24
 STEP = 4.0
 """The ratio between two estimates that get different plans."""
 
-_ASSIGNS_TRANSACTION_ID = ("txid_current(", "pg_current_xact_id(")
-"""Stable functions with a side effect."""
+_WITH_EFFECTS = tuple([f"{name}(" for name in ("txid_current", "pg_current_xact_id", *CHECK_DOMAINS)])
+"""Stable functions that may have a side effect."""
 
 _UNKNOWN_AT_START = (logical.ColumnRef, logical.Plan, logical.SetReturningCall)
 
@@ -132,7 +135,7 @@ def is_known_at_start(node: object, *, immutable: bool = False) -> bool:
             return False
         if isinstance(item, logical.Call):
             implementation = registry.SCALARS.get(item.signature)
-            if implementation is None or implementation.blocking or item.signature.startswith(_ASSIGNS_TRANSACTION_ID):
+            if implementation is None or implementation.blocking or item.signature.startswith(_WITH_EFFECTS):
                 return False
             if item.volatile == "v" or (immutable and item.volatile != "i"):
                 return False
@@ -140,6 +143,8 @@ def is_known_at_start(node: object, *, immutable: bool = False) -> bool:
             path = item.path.element or item.path
             if path.method == "domain":  # a domain's CHECK may call any function
                 return False
+            if path.method == "io" and path.target >= FIRST_USER_OID and not holds_labels(path.target):
+                return False  # the type may contain a domain
             function = registry.SCALARS.get(path.signature or "")
             if immutable and (path.method == "io" or (function is not None and function.context)):
                 return False

@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import msgspec
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import unsupported
+from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.references import OBJECT_TYPES
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl.sequence_allocator import state_row
@@ -93,9 +95,10 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
             default_acls=tuple([_renumbered(acl, numbers) for acl in database.default_acls]),
         )
     )
+    values = _Values(source, numbers)
     copies: list[CatalogObject] = []
     for item in items:
-        stored = {each: _renumbered_definition(each.stored, numbers) for each in definitions_of(item)}
+        stored = {each: values.definition(each.stored) for each in definitions_of(item)}
         copy = _renumbered(with_definitions(item, stored) if stored else item, numbers)
         if isinstance(copy, Table):
             copy = msgspec.structs.replace(copy, storage=draft.new_storage_id(copy.oid))
@@ -108,7 +111,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
     draft.for_database(Catalog(shared, 0, made.oid)).put(*copies)
     for item, copy in zip(items, copies, strict=True):
         if isinstance(item, Table) and isinstance(copy, Table):
-            yield from _copy_rows(environment, item, copy, _row_renumberer(source, item, numbers))
+            yield from _copy_rows(environment, item, copy, _row_renumberer(values, item))
         elif isinstance(item, Sequence) and isinstance(copy, Sequence):
             key, value = state_row(copy, *environment.context.system.sequence_position(item))
             environment.transaction.put(key, value, INSERT)
@@ -157,34 +160,66 @@ def _renumbered(value: Any, numbers: dict[int, int], *, is_oid: bool = False) ->
     return numbers.get(value, value) if is_oid else value
 
 
-def _renumbered_definition(stored: str, numbers: dict[int, int]) -> str:
-    references = [
-        msgspec.structs.replace(each, value=_renumbered_value(each.value, numbers))
-        if isinstance(each, ValueReference)
-        else each
-        for each in references_of(stored)
-    ]
-    return joined(written_text(stored), [_renumbered(each, numbers) for each in references])
+class _Values:
+    """Renumbers the `_REFERENCES` in values of the template, at any depth."""
+
+    def __init__(self, catalog: Catalog, numbers: dict[int, int]) -> None:
+        self.catalog, self.numbers = catalog, numbers
+        self._types = Types(catalog)
+        self.renumberer = cache(self._renumberer)
+
+    def _renumberer(self, oid: int) -> Callable[[Any], Any] | None:
+        """Return the function for values of a type, or None if they have no references. It raises 0A000 in a range."""
+        types = self._types
+        oid = types.base(oid)[0]
+        if oid in _REFERENCES:
+            return lambda value: self.numbers.get(value, value)
+        if types.element(oid) and (element := self.renumberer(types.element(oid))):
+            return partial(_map_elements, element)
+        if (ranges := types.range_type(oid) or types.multirange_type(oid)) and self.renumberer(ranges.subtype):
+            return lambda value: value and _refuse(f'range type "{types.name(oid)}"')
+        fields = [self.renumberer(field.type) for field in types.fields(oid) or ()]
+        if not any(fields):
+            return None
+        return lambda row: row and type(row)(each(v) if each else v for each, v in zip(fields, row, strict=True))
+
+    def definition(self, stored: str) -> str:
+        """Return a stored definition with the references of the copy."""
+        references = [
+            self._literal(each) if isinstance(each, ValueReference) else each for each in references_of(stored)
+        ]
+        return joined(written_text(stored), [_renumbered(each, self.numbers) for each in references])
+
+    def _literal(self, reference: ValueReference) -> ValueReference:
+        if (renumber := self.renumberer(reference.type)) is None:
+            return reference
+        if not isinstance(reference.value, str):
+            return msgspec.structs.replace(reference, value=renumber(reference.value))
+        columns = (value_column(self.catalog, reference.type),)
+        (value,) = table_decoder(columns)(bytes.fromhex(reference.value))
+        return msgspec.structs.replace(reference, value=row_encoder(columns)([renumber(value)]).hex())
 
 
-def _renumbered_value(value: Any, numbers: dict[int, int]) -> Any:
-    return (
-        [_renumbered_value(each, numbers) for each in value] if isinstance(value, list) else numbers.get(value, value)
+def _map_elements(function: Callable[[Any], Any], value: Any) -> Any:
+    return [_map_elements(function, each) for each in value] if isinstance(value, list) else function(value)
+
+
+def _refuse(what: str) -> NoReturn:
+    raise unsupported(
+        f"copying a template whose {what} refers to its objects by OID", hint="Copy the database with pg_dump instead."
     )
 
 
-def _row_renumberer(catalog: Catalog, table: Table, numbers: dict[int, int]) -> Renumberer | None:
+def _row_renumberer(values: _Values, table: Table) -> Renumberer | None:
     """Return a function that renumbers the `_REFERENCES` in a stored row, or None if the table has no such columns.
 
-    The function raises 0A000 for a value that is part of a key, because index entries are copied as they are.
+    The function raises 0A000 for a value that is part of a key, because index entries are copied as they are. So are
+    partition bounds.
     """
-    types = Types(catalog)
-
-    def is_reference(oid: int) -> bool:
-        oid = types.base(oid)[0]
-        return oid in _REFERENCES or bool(types.element(oid) and is_reference(types.element(oid)))
-
-    columns = [column for column in table.columns if not column.dropped and is_reference(column.type)]
+    catalog = values.catalog
+    if table.partition_key and table.partitions and any(values.renumberer(p.type) for p in table.partition_key.parts):
+        _refuse(f'partition key of "{table.name}"')
+    columns = [(each, found) for each in table.columns if not each.dropped and (found := values.renumberer(each.type))]
     if not columns:
         return None
     decode, encode = table_decoder(table.columns), row_encoder(table.columns)
@@ -196,13 +231,10 @@ def _row_renumberer(catalog: Catalog, table: Table, numbers: dict[int, int]) -> 
 
     def renumber(stored: bytes) -> bytes:
         row = decode(stored)
-        for column in columns:
-            value = _renumbered_value(row[column.number - 1], numbers)
+        for column, renumber_value in columns:
+            value = renumber_value(row[column.number - 1])
             if value != row[column.number - 1] and quote_identifier(column.name) in keyed:
-                raise unsupported(
-                    f'copying a template whose key column "{table.name}.{column.name}" refers to its objects by OID',
-                    hint="Copy the database with pg_dump instead.",
-                )
+                _refuse(f'key column "{table.name}.{column.name}"')
             row[column.number - 1] = value
         return encode(row)
 
