@@ -378,7 +378,9 @@ def test_a_domain_check_does_not_count_the_rows_behind_a_barrier(boreal: Server,
             CREATE TABLE t (who int, pin int, x int); INSERT INTO t VALUES (1, 1, 1), (9, 4711, 1);
             CREATE VIEW v WITH (security_barrier) AS SELECT * FROM t WHERE who IN (TABLE o.parent);
             GRANT SELECT ON v TO PUBLIC""")
-        reader = pair.connect("sec_reader").boreal
-        hidden, absent = [reader.run(f"SELECT FROM v WHERE pin = {pin} AND x = {operand}") for pin in (4711, 4712)]
-        assert hidden == absent
-        assert hidden.error is None
+        reader = pair.connect("sec_reader").boreal.connection
+        checks: list[int] = []
+        reader.add_notice_handler(lambda _: checks.append(pin))
+        for pin in (4711, 4712):
+            reader.execute(f"SELECT FROM v WHERE pin = {pin} AND x = {operand}".encode())
+        assert checks.count(4711) == checks.count(4712)
