@@ -215,7 +215,7 @@ class SqlPart(ABC):
             name_mappings=partial(read_mappings, config),
         )
         services = Services(backend, options, workers, watchdog)
-        self.context.memory.worker_ids = lambda: [worker.pid for worker in services.workers.running]
+        self.context.memory.worker_ids = lambda: [worker.process.pid for worker in services.workers.running]
         self.context.memory.relieve = partial(end_largest, services)
         self.context.memory.cache_ids, self.context.memory.shed = services.columns.process_ids, services.columns.shed
         self.context.closing.push_async_callback(services.columns.close)

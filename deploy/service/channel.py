@@ -1,31 +1,24 @@
-"""The messages between the service and its processes, and the Unix socket pair that carries them.
+"""The messages between the service and its processes (`frontend.offload.channel`).
 
     service ──Start──▶ fork server
     service ──Client, Cancel, Reload, Sleep, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
     gateway host ──Accepted, Reload, end of file──▶ gateway ──Forked, Load, Report, Stopping, Stopped──▶ gateway host
 
-Messages arrive whole and in order, and each may carry one socket (unix(7)). End of file asks a cluster to stop, and
-tells the service that the process has exited.
+End of file asks a cluster to stop, and tells the service that the process has exited.
 """
 
 from __future__ import annotations
 
-import pickle
-import select
-import socket
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from deploy.config import Config
-from frontend.http.lazy_listener import wait_until_readable
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
     from deploy.monitoring.status import NodeStatus
-
-MESSAGE_BYTES_MAX = 64 << 10
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -134,50 +127,3 @@ Message = (
     Start | Client | RelayedClient | Cancel | Reload | Sleep | Accepted
     | Forked | Status | Load | Report | Stopping | Stopped
 )  # fmt: skip
-
-
-class Channel:
-    """One end of a socket pair."""
-
-    def __init__(self, end: socket.socket) -> None:
-        self.socket = end
-
-    @classmethod
-    def pair(cls) -> tuple[Channel, socket.socket]:
-        """Return a non-blocking channel, and the blocking socket for the other process."""
-        here, there = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        here.setblocking(False)
-        return cls(here), there
-
-    def offer(self, message: Message, attached: socket.socket | None = None) -> bool:
-        """Send a message without waiting. Return False if it is too large, or the channel is full or closed."""
-        if len(data := pickle.dumps(message)) > MESSAGE_BYTES_MAX:
-            return False
-        try:
-            socket.send_fds(self.socket, [data], [attached.fileno()] if attached else [])
-        except OSError:
-            return False
-        return True
-
-    def has_input(self) -> bool:
-        """Check whether a message or the end of file is waiting to be read."""
-        poll = select.poll()
-        poll.register(self.socket, select.POLLIN)
-        return bool(poll.poll(0))
-
-    def read(self) -> tuple[Message | None, socket.socket | None]:
-        """Return the next message, or None at end of file, and its socket. Raise BlockingIOError if none is there."""
-        try:
-            data, descriptors, _, _ = socket.recv_fds(self.socket, MESSAGE_BYTES_MAX, 1)
-        except ConnectionResetError:  # the other process left messages unread; its own ones are still queued
-            return self.read()
-        return pickle.loads(data) if data else None, socket.socket(fileno=descriptors[0]) if descriptors else None
-
-    async def receive(self) -> tuple[Message | None, socket.socket | None]:
-        """Wait for the next message, and return it like `read`."""
-        while True:
-            await wait_until_readable([self.socket])
-            try:
-                return self.read()
-            except BlockingIOError:
-                continue

@@ -25,19 +25,9 @@ from deploy.data_directory import lock, wait_until_free
 from deploy.keys.fscrypt import remove_key
 from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
-from deploy.service.channel import (
-    Cancel,
-    Channel,
-    Client,
-    RelayedClient,
-    Reload,
-    Sleep,
-    Start,
-    Status,
-    Stopped,
-    Stopping,
-)
+from deploy.service.channel import Cancel, Client, RelayedClient, Reload, Sleep, Start, Status, Stopped, Stopping
 from deploy.service.wake_file import write_wake_time
+from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
 from journal.errors import BorealError
 from journal.log.segment import release_unused_space
@@ -162,7 +152,7 @@ class _ClusterProcess:
         workers = self._node.services.workers.running
         # Pages that are shared with a worker are private to neither process, so the earlier figure remains valid.
         self._own_bytes = max(private_bytes(os.getpid()), self._own_bytes if workers else 0)
-        return self._own_bytes + sum(private_bytes(worker.pid) for worker in workers)
+        return self._own_bytes + sum(private_bytes(worker.process.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
         listener = self._listener

@@ -15,7 +15,6 @@ import os
 import pkgutil
 import signal
 import socket
-import subprocess
 import sys
 import time
 import traceback
@@ -23,13 +22,14 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Literal, NoReturn
 
-from deploy.service.channel import Channel, Forked, Message, Start, Stopped, Stopping
+from deploy.service.channel import Forked, Message, Start, Stopped, Stopping
+from frontend.offload.channel import PICKLE, Channel
+from frontend.offload.child_process import ChildProcess
 from journal.errors import BorealError
 
 HEALTHY_SECONDS = 10.0
 """A process that has been ready for this long ends a series of failures."""
 
-_PROGRAM = f"import sys; sys.path[:] = sys.argv[3:]; import {__name__} as it; it.main(*map(int, sys.argv[1:3]))"
 _MODULES = (
     "deploy.node.gateway_sql",
     "deploy.node.http",
@@ -82,7 +82,7 @@ class Child:
                 case Stopped(wake_at):
                     self.due_at = math.inf if wake_at is None else time.monotonic() + wake_at - time.time()
             yield message
-        self.channel.socket.close()
+        self.channel.close()
 
     def stop(self, seconds_max: float) -> None:
         """Ask it to drain and exit within this time."""
@@ -108,19 +108,11 @@ class ForkServer:
         self._spawn()
 
     def _spawn(self) -> None:
-        self._channel, theirs = Channel.pair()
-        with theirs:
-            self._process = subprocess.Popen(
-                [sys.executable, "-c", _PROGRAM, str(theirs.fileno()), str(os.getpid()), *sys.path],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                pass_fds=[theirs.fileno()],
-                start_new_session=True,  # Ctrl-C is for the service, which stops the clusters in order
-            )
+        self._process = ChildProcess.spawn(PICKLE, __name__, os.getpid())
 
     async def loaded(self) -> None:
         """Wait until the fork server has loaded everything. Raise ForkServerFailed if it exits instead."""
-        if (await self._channel.receive())[0] is None:
+        if (await self._process.channel.receive())[0] is None:
             raise ForkServerFailed("could not start the parent process of the clusters")
 
     def fork(self, start: Start) -> Channel:
@@ -128,23 +120,21 @@ class ForkServer:
 
         A fork server that has exited is replaced first. Raise OSError if the host has no resources for that.
         """
-        if self._process.poll() is not None:
+        if self._process.has_exited():
             self.close()
             self._spawn()
-        channel, theirs = Channel.pair()
+        channel, theirs = Channel.pair(PICKLE)
         with theirs:
-            self._channel.offer(start, theirs)
+            self._process.channel.offer(start, theirs)
         return channel
 
     def close(self) -> None:
         """Kill the fork server, and with it every cluster that is still running."""
-        self._channel.socket.close()
         self._process.kill()
-        self._process.wait()
 
 
-def main(descriptor: int, service: int) -> None:
-    """Fork a process for each `Start` on the socket `descriptor`, for as long as the process `service` lives."""
+def main(service: int) -> None:
+    """Fork a process for each `Start` from the parent process `service`, for as long as that lives."""
     gc.disable()
     from deploy.service.cluster_process import run_cluster
     from deploy.service.gateway_process import run_gateway
@@ -154,16 +144,16 @@ def main(descriptor: int, service: int) -> None:
     _preload()
     gc.freeze()  # a collection in a cluster would otherwise copy the shared pages
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the clusters
-    orders, pid = Channel(socket.socket(fileno=descriptor)), os.getpid()
+    orders, pid = Channel.to_parent(PICKLE), os.getpid()
     orders.offer(Forked(pid))
 
     def child(start: Start, end: socket.socket) -> NoReturn:
         try:
             exit_with_parent(pid)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-            orders.socket.close()
+            orders.close()
             end.setblocking(False)
-            channel = Channel(end)
+            channel = Channel(end, PICKLE)
             channel.offer(Forked(os.getpid()))
             (run_gateway if start.config.fork_gateways else run_cluster)(start, channel)
         except BaseException:

@@ -24,12 +24,13 @@ from itertools import count
 from typing import NamedTuple
 
 from deploy.config import Config
-from deploy.service.channel import Accepted, Channel, Load, Reload, Report, Start
+from deploy.service.channel import Accepted, Load, Reload, Report, Start
 from deploy.service.fork_server import Child
 from deploy.service.gateway_probe import MemberProbe
 from deploy.service.router import ClientConnection
 from deploy.service.supervisor import SILENT_SECONDS_MAX
 from frontend.errors import SqlError
+from frontend.offload.channel import Channel
 from frontend.wire.codec import messages
 from frontend.wire.tls import FIRST_BYTE, ServerTls
 

@@ -20,8 +20,9 @@ from deploy.data_directory import wait_until_free
 from deploy.monitoring.metrics import NodeMetrics
 from deploy.node.process import prepare_process, tune_garbage_collection
 from deploy.node.server import Node
-from deploy.service.channel import Accepted, Channel, Load, Reload, Report, Start, Stopped, Stopping
+from deploy.service.channel import Accepted, Load, Reload, Report, Start, Stopped, Stopping
 from deploy.service.cluster_process import LOCK_SECONDS_MAX
+from frontend.offload.channel import Channel
 from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""The messages between a node and its DuckDB process. Each is its length, followed by its msgpack encoding.
+"""The messages between a node and its DuckDB process. They are msgpack, so that they cannot carry code.
 
 The process handles requests in order, so a query sees all changes that were sent before it without an acknowledgment.
 A table is named by its storage id.
@@ -6,12 +6,11 @@ A table is named by its storage id.
 
 from __future__ import annotations
 
-from struct import Struct
 from typing import Literal
 
 import msgspec
 
-LENGTH = Struct(">Q")
+from frontend.offload.channel import Codec
 
 NEVER = 2**63 - 1
 """The `until` of a version without a successor."""
@@ -127,14 +126,11 @@ class Dropped(_Message):
 Request = Create | Restore | Change | Compact | Drop | Query | Cancel
 Reply = Answer | Dropped
 
+NODE_CODEC = Codec(msgspec.msgpack.encode, msgspec.msgpack.Decoder(Reply).decode)
+PROCESS_CODEC = Codec(msgspec.msgpack.encode, msgspec.msgpack.Decoder(Request).decode)
+
 
 def save_statement(storage: int, snapshot: int, name: str) -> str:
     """Return the statement of a `Query` that writes a table's rows at a snapshot to a file."""
     rows = f"SELECT * REPLACE ({NEVER} AS until) FROM t{storage} WHERE since <= {snapshot} AND until > {snapshot}"
     return f"COPY ({rows}) TO '{name}' (FORMAT parquet, USE_TMP_FILE false)"
-
-
-def framed(message: Request | Reply) -> bytes:
-    """Return a message as it is sent."""
-    body = msgspec.msgpack.encode(message)
-    return LENGTH.pack(len(body)) + body

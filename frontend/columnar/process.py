@@ -14,7 +14,6 @@ from __future__ import annotations
 import math
 import os
 import re
-import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -29,6 +28,7 @@ import msgspec
 from frontend.columnar import messages
 from frontend.columnar.macros import MACROS
 from frontend.columnar.messages import NEVER, Answer, ColumnFormat, Query
+from frontend.offload.channel import Channel
 from journal import system
 
 QUERIES_MAX = 16
@@ -80,7 +80,7 @@ class _Running:
 class Server:
     """The tables and queries of the process."""
 
-    def __init__(self, node: socket.socket, bytes_max: int) -> None:
+    def __init__(self, node: Channel, bytes_max: int) -> None:
         self._node = node
         self._sending = threading.Lock()
         self._table_bytes_max = bytes_max * TABLES_SHARE
@@ -112,13 +112,8 @@ class Server:
     def serve(self) -> None:
         """Handle requests until the node closes the socket."""
         threading.Thread(target=self._monitor, daemon=True).start()
-        decode = msgspec.msgpack.Decoder(messages.Request).decode
-        file = self._node.makefile("rb")
-        while len(head := file.read(messages.LENGTH.size)) == messages.LENGTH.size:
-            (length,) = messages.LENGTH.unpack(head)
-            if len(body := file.read(length)) < length:
-                return
-            self._handle(decode(body))
+        while (request := self._node.read()[0]) is not None:
+            self._handle(request)
 
     def _handle(self, request: messages.Request) -> None:
         match request:
@@ -142,7 +137,7 @@ class Server:
 
     def _send(self, reply: messages.Reply) -> None:
         with self._sending:
-            self._node.sendall(messages.framed(reply))
+            self._node.send(reply)
 
     # ── tables ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -344,13 +339,13 @@ def _split(text: str | None, scale: int) -> tuple[int | None, int | None]:
 
 
 def main(bytes_max: int, directory: str) -> None:
-    """Serve the node at the other end of standard input, which is a socket, and exit when that is closed."""
+    """Serve the node that has started this process, and exit when it closes the channel."""
     os.nice(NICENESS)
     if system.IS_LINUX:
         system.raise_oom_score()
     try:
         os.chdir(directory)
-        Server(socket.socket(fileno=0), bytes_max).serve()
+        Server(Channel.to_parent(messages.PROCESS_CODEC), bytes_max).serve()
     except ConnectionError:
         pass  # The node has ended.
     except Exception as error:

@@ -13,23 +13,20 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import socket
-import subprocess
-import sys
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from importlib.util import find_spec
 from itertools import count
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import msgspec
-
 from frontend.columnar import messages
 from frontend.columnar.formats import TableUse, format_of, is_narrow
 from frontend.columnar.messages import Answer, ColumnFormat, Version, version_bytes
+from frontend.offload.channel import Channel
+from frontend.offload.child_process import ChildProcess
 from journal.errors import CorruptData
 from storage.catalog.objects import Table
 from storage.encoding import keys
@@ -72,11 +69,6 @@ SILENT_SECONDS_MAX = 120.0
 EXIT_SECONDS_MAX = 30.0
 MAINTENANCE_SECONDS = 1.0
 REMEMBERED_MAX = 10_000
-
-_PROGRAM = """import sys
-_, bytes_max, directory, *sys.path = sys.argv
-import frontend.columnar.process
-frontend.columnar.process.main(int(bytes_max), directory)"""
 
 logger = logging.getLogger(__name__)
 
@@ -155,10 +147,8 @@ class ColumnStore:
         self._credits: dict[int, float] = {}  # seconds, by storage id
         self._retry_at: dict[int, float] = {}  # by storage id, or 0 for all
         self._numbers = count(1)
-        self._process: subprocess.Popen[bytes] | None = None
-        self._killed: set[subprocess.Popen[bytes]] = set()  # until they have ended
-        self._writer: asyncio.Future[asyncio.StreamWriter] | None = None
-        self._unsent: list[bytes] = []  # until the socket is connected
+        self._process: ChildProcess | None = None
+        self._killed: set[ChildProcess] = set()  # until they have ended
         self._asked: dict[int, tuple[asyncio.Future[Answer], Meter | None]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
 
@@ -386,7 +376,7 @@ class ColumnStore:
                         if item.shortcut is None or not await self._restore(table, *item.shortcut):
                             await self._send_rows(table, item)
                         table.is_loaded = True
-            except (ConnectionError, TimeoutError) as error:
+            except TimeoutError as error:
                 if self._is_current(table):
                     self._lose(f"does not take changes ({type(error).__name__})")
             except BaseException as error:
@@ -419,7 +409,7 @@ class ColumnStore:
             await asyncio.sleep(0)
 
     async def _send_versions(self, table: _Columns, versions: list[Version], *, is_load: bool) -> None:
-        if not versions or self._writer is None:
+        if not versions or self._process is None:
             return
         if not is_load:
             table.has_changed = True
@@ -427,7 +417,7 @@ class ColumnStore:
             table.unread_count += len(versions)
         self._send(messages.Change(table.use.storage, versions, is_load))
         async with asyncio.timeout(SILENT_SECONDS_MAX):
-            await (await asyncio.shield(self._writer)).drain()
+            await self._process.channel.drain()
 
     async def _maintain(self) -> None:
         """Send long backlogs, remove old versions and drop unused tables. Stop the process when it has no table."""
@@ -509,45 +499,25 @@ class ColumnStore:
         assert self.files is not None
         try:
             self.files.directory.mkdir(mode=0o700, exist_ok=True)
-            ours, theirs = socket.socketpair()
-            with theirs:
-                self._process = subprocess.Popen(
-                    [sys.executable, "-c", _PROGRAM, str(self._bytes_max), self.files.directory, *sys.path],
-                    stdin=theirs.fileno(),
-                    stdout=subprocess.DEVNULL,
-                    start_new_session=True,  # It ends with the node, not with the terminal's Ctrl-C.
-                )
+            self._process = ChildProcess.spawn(
+                messages.NODE_CODEC, "frontend.columnar.process", self._bytes_max, str(self.files.directory)
+            )
         except OSError as error:
             self._lose(f"could not be started: {error}")
             return False
-        self._writer = asyncio.get_running_loop().create_future()
         self._view.observers = (*self._view.observers, self._applied)
-        self._spawn(self._receive(ours, self._writer)).add_done_callback(lambda _: ours.close())
+        self._spawn(self._receive(self._process.channel))
         self._spawn(self._maintain())
         return True
 
     def _send(self, request: messages.Request) -> None:
-        if self._writer is None:
-            return
-        if not self._writer.done():
-            self._unsent.append(messages.framed(request))
-        elif not (writer := self._writer.result()).is_closing():
-            writer.write(messages.framed(request))
+        if self._process is not None:
+            self._process.channel.send(request)
 
-    async def _receive(self, connection: socket.socket, connected: asyncio.Future[asyncio.StreamWriter]) -> None:
-        reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
-        decode = msgspec.msgpack.Decoder(messages.Reply).decode
-        try:
-            writer.writelines(self._unsent)
-            self._unsent = []
-            connected.set_result(writer)
-            while True:
-                (length,) = messages.LENGTH.unpack(await reader.readexactly(messages.LENGTH.size))
-                self._received(decode(await reader.readexactly(length)))
-        except (ConnectionError, asyncio.IncompleteReadError):
-            self._lose("has ended")
-        finally:
-            writer.transport.abort()
+    async def _receive(self, channel: Channel) -> None:
+        while (reply := (await channel.receive())[0]) is not None:
+            self._received(reply)
+        self._lose("has ended")
 
     def _received(self, reply: messages.Reply) -> None:
         if isinstance(reply, Answer):
@@ -584,24 +554,16 @@ class ColumnStore:
 
     def stop(self) -> None:
         """Kill the process and forget all columns. The queries that wait for it continue in the row engine."""
-        process, self._process, self._writer = self._process, None, None
+        process, self._process = self._process, None
         for table in [*self._tables.values()]:
             self._drop(table)
         self._view.observers = tuple(each for each in self._view.observers if each != self._applied)
         self._asked.clear()
-        self._unsent.clear()
         for task in self._tasks:
             task.cancel()
         if process is not None:
-            process.kill()
             self._killed.add(process)
-            self._reap(process)
-
-    def _reap(self, process: subprocess.Popen[bytes]) -> None:
-        if process.poll() is None:
-            asyncio.get_running_loop().call_later(0.01, self._reap, process)
-        else:
-            self._killed.remove(process)
+            process.kill(partial(self._killed.remove, process))
 
     async def close(self) -> None:
         """Stop the process, and wait until no task reads the storage view."""
@@ -609,7 +571,7 @@ class ColumnStore:
         self.stop()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if process is not None:
-            process.wait()
+            process.has_exited(blocks=True)
 
 
 def _load_seconds(rows: int, formats: frozenset[ColumnFormat]) -> float:

@@ -4,7 +4,7 @@
                                             │ 0.1 s of CPU time, an exceeded time slice, or a very large value
                                             ▼
                                          os.fork ──▶ the worker resumes `work` exactly where it was
-    rows, errors, writes ◀── Worker.follow ◀── packets ──┘ and exits with it; SIGKILL cancels it at any time
+    rows, errors, writes ◀── Worker.follow ◀── channel ──┘ and exits with it; SIGKILL cancels it at any time
 
 A forked process has the same snapshot, uncommitted writes, settings, schema, and plans by construction, so nothing is
 undone or restarted. `WorkerPool.offload` returns in the worker, which continues, and raises `Offloaded` in the node,

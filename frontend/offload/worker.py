@@ -22,7 +22,6 @@ import logging
 import mmap
 import os
 import signal
-import socket
 import traceback
 from functools import partial
 from struct import Struct
@@ -32,6 +31,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.offload import ipc
+from frontend.offload.channel import Channel
 from frontend.offload.tasks import TICK, WRITABLE, read_error
 from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.sql.executor.state import Sleep
@@ -62,13 +62,13 @@ logger = logging.getLogger(__name__)
 class WorkerTransport(asyncio.Transport):
     """The transport of a client connection in a worker, which sends the client's output to the node."""
 
-    def __init__(self, node: socket.socket) -> None:
+    def __init__(self, node: Channel) -> None:
         super().__init__()
         self._node = node
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send `data` to the node, blocking until the socket has accepted all of it."""
-        ipc.send_output(self._node, data)
+        self._node.write(data, ipc.OUTPUT)
 
 
 RUN_MAX = 1024
@@ -149,7 +149,7 @@ class WorkerSide:
 
     Args:
         session: The session that the work belongs to.
-        node: A blocking socket connected to the node.
+        node: The blocking channel to the node.
         used: The shared memory for `USED`.
         bytes_max: The memory that the worker may allocate in addition to what it inherited.
         transaction_ids: The node's ID allocator, from which the worker receives blocks of IDs.
@@ -161,7 +161,7 @@ class WorkerSide:
     def __init__(
         self,
         session: OffloadSessionState,
-        node: socket.socket,
+        node: Channel,
         used: mmap.mmap,
         bytes_max: int,
         transaction_ids: TransactionIds | None,
@@ -180,7 +180,7 @@ class WorkerSide:
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPROF):
             signal.signal(number, signal.SIG_DFL)
-        system.close_inherited_files(node.fileno())
+        system.close_inherited_files(node.socket.fileno())
         if system.IS_LINUX:  # Elsewhere only the node's memory guard bounds a worker.
             system.limit_memory(bytes_max)
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
@@ -209,8 +209,10 @@ class WorkerSide:
         self._session.connection.flush()
         context = self._session.context
         acting = (context.role_oid, context.is_restricted) if context.is_acting else (0, False)
-        ipc.send(self._node, ipc.REQUEST, (*acting, verb, arguments))
-        answered, value = ipc.receive(self._node)
+        self._node.send((*acting, verb, arguments), ipc.REQUEST)
+        if (response := self._node.read()[0]) is None:
+            raise EOFError("the node has closed the channel")
+        answered, value = response
         if not answered:
             raise ipc.rebuild_error(value)
         return value
@@ -256,7 +258,7 @@ class WorkerSide:
             try:
                 self._send_outcome(end)
             except MemoryError:
-                ipc.send(self._node, ipc.FAILURE, ipc.describe_error(ipc.out_of_memory()))
+                self._node.send(ipc.describe_error(ipc.out_of_memory()), ipc.FAILURE)
         except OSError:
             pass  # The node has closed the socket and no longer needs the result.
         except BaseException:
@@ -284,28 +286,28 @@ class WorkerSide:
         self._session.connection.flush()
         self._sequences.report_usage()
         if (reads := self._before.reads()) is not None:
-            ipc.send(self._node, ipc.READS, reads)
+            self._node.send(reads, ipc.READS)
         if isinstance(end, StopIteration):
             self._send_locks()
             for writes in self._before.writes():
-                ipc.send(self._node, ipc.WRITES, writes)
-            ipc.send(self._node, ipc.RESULT, (self._before.rest(self._session), end.value))
+                self._node.send(writes, ipc.WRITES)
+            self._node.send((self._before.rest(self._session), end.value), ipc.RESULT)
             return
         if isinstance(end, LockConflict):  # The node waits for the lock and retries the statement.
             if not isinstance(end, WritesTooMuch):
                 self._send_locks()
-            ipc.send(self._node, ipc.FAILURE, ipc.describe_error(end))
+            self._node.send(ipc.describe_error(end), ipc.FAILURE)
             return
         if isinstance(end, DamagedView) and end.is_proven:
             self.ask("damage", str(end))
         transaction = self._session.block.transaction
         if transaction is not None and transaction.has_remote_locks and isinstance(end, SqlError):
             self._send_locks()  # The error is not final if the statement should have waited for one of them.
-        ipc.send(self._node, ipc.FAILURE, ipc.describe_error(_error(end)))
+        self._node.send(ipc.describe_error(_error(end)), ipc.FAILURE)
 
     def _send_locks(self) -> None:
         for batch in self._before.acquired_locks():
-            ipc.send(self._node, ipc.LOCKS, batch)
+            self._node.send(batch, ipc.LOCKS)
 
 
 def _error(end: BaseException) -> BorealError:

@@ -22,9 +22,7 @@ from __future__ import annotations
 import logging
 import mmap
 import os
-import pickle
 import signal
-import socket
 import sys
 import weakref
 from collections import Counter, deque
@@ -37,6 +35,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.offload import ipc
+from frontend.offload.channel import Channel
+from frontend.offload.child_process import REAP_SECONDS, ChildProcess
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
@@ -69,7 +69,6 @@ LISTEN_SECONDS = 1.0
 """The interval at which the node checks whether a silent worker has hung."""
 SILENCE_MAX = 3
 """A worker is considered hung after this many consecutive checks find it asleep without having used CPU time."""
-REAP_SECONDS = 0.02
 NICENESS = 5
 """The workers' nice increment. Under CPU contention a worker gets a quarter as much CPU time as the node process."""
 ALIVE_SECONDS = 0.005
@@ -221,14 +220,14 @@ class WorkerPool:
         overflow = transaction.buffer.overflow if transaction is not None else None
         used = mmap.mmap(-1, USED.size)
         metered_seconds = session.tasks.meter.reading()[0]
-        process, connection, kept = self._fork(session.view, overflow)
-        if not process:
+        process, kept = self._fork(session.view, overflow)
+        if not process.pid:
             try:
                 self.enabled = False
                 bytes_max = min(self._bytes_max, call_bytes_max or self._bytes_max)
                 before = ForkBaseline(session, None if call_bytes_max else transaction)
                 self.worker_side = WorkerSide(
-                    session, connection, used, bytes_max, self.transaction_ids, (kept, self.running), before
+                    session, process.channel, used, bytes_max, self.transaction_ids, (kept, self.running), before
                 )
                 session.replies.worker_side = self.worker_side
                 session.tasks.meter.seconds = metered_seconds  # The CPU clocks of a new process start again at zero.
@@ -236,53 +235,34 @@ class WorkerPool:
                 logger.exception("could not initialize a forked worker")
                 os._exit(1)
             return None
-        connection.setblocking(False)
         now = perf_counter()
         if not self.always:
             least, most = FORK_PAUSE_SECONDS
             self._next_at = now + min(max((now - began) * FORK_SHARE, least), most)
         self.made += 1
-        logger.debug("forked worker %d in %.1f ms", process, (now - began) * 1e3)
-        worker = Worker(self, session, process, connection, used)
+        logger.debug("forked worker %d in %.1f ms", process.pid, (now - began) * 1e3)
+        worker = Worker(self, session, process, used)
         if self._full([role]):
             self._stop(worker)
         self.running.add(worker)
         return worker
 
-    def _fork(self, view: StorageView, overflow: Overflow | None) -> tuple[int, socket.socket, object]:
+    def _fork(self, view: StorageView, overflow: Overflow | None) -> tuple[ChildProcess, object]:
         """Fork until a worker passes its test read, at most `FORKS_MAX` times.
 
         Returns:
-            (worker PID, socket to the other process, objects that the worker must keep alive). The PID is 0 in the
-                worker.
+            (the result of `ChildProcess.fork`, objects that the worker must keep alive)
         """
-        exit_with_parent = system.prepare_child()
         attempt = 1
         while True:
             kept = [view.prepare_fork(), *(overflow.prepare_fork() if overflow is not None else ())]
             pins = [each for each in kept if isinstance(each, ForkPin)]
-            here, there = system.packet_socket_pair()
-            process = os.fork()
-            if not process:
-                try:
-                    exit_with_parent()
-                    os.nice(NICENESS)
-                    here.close()
-                    for pin in pins:
-                        pin.try_read()
-                    there.sendmsg([bytes((ipc.ALIVE,))])
-                except BaseException:
-                    logger.exception("a forked worker failed its startup read")
-                    os._exit(1)
-                return 0, there, kept
-            there.close()
-            if _has_started(process, here, pins) or attempt == FORKS_MAX:
-                return process, here, kept
+            process = ChildProcess.fork(partial(_test_read, pins))
+            if not process.pid or _has_started(process, pins) or attempt == FORKS_MAX:
+                return process, kept
             attempt += 1
             self.hung += 1
-            here.close()
-            os.kill(process, signal.SIGKILL)
-            os.waitpid(process, 0)
+            process.kill()
 
     def run_if_worker(self, work: Work, signal: Any = None, *, may_return: bool = True) -> None:
         """In a worker, run `work` to completion (`WorkerSide.run`) and exit. In the node, do nothing."""
@@ -325,40 +305,30 @@ class Worker:
         is_stopped: Whether the process is stopped while it waits for a slot.
     """
 
-    def __init__(
-        self, pool: WorkerPool, session: OffloadSessionState, process: int, connection: socket.socket, used: mmap.mmap
-    ) -> None:
+    def __init__(self, pool: WorkerPool, session: OffloadSessionState, process: ChildProcess, used: mmap.mmap) -> None:
         self.role = session.context.login_role_oid
         self.tasks = session.tasks
         self._pool = pool
         self._session = session
-        self._process = process
-        self._socket = connection
+        self.process = process
         self._loop = session.connection.loop
         self._open = True
         self.is_stopped = False
         self._is_followed = False
         self._offloaded: weakref.ref[Offloaded] | None = None
-        self._status: int | None = None  # Exit status, once the process has been reaped
         self._used = used
-        self._cpu_seconds = 0.0  # As the kernel reports it
         self._checked_cpu_seconds = -1.0
         self._silent_count = 0
-
-    @property
-    def pid(self) -> int:
-        """Return the ID of the process."""
-        return self._process
 
     def stop(self) -> None:
         """Stop the process with SIGSTOP until a slot is free."""
         self.is_stopped = True
-        os.kill(self._process, signal.SIGSTOP)
+        self.process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
         """Resume the stopped process with SIGCONT."""
         self.is_stopped = False
-        os.kill(self._process, signal.SIGCONT)
+        self.process.send_signal(signal.SIGCONT)
 
     def offloaded_exception(self) -> Offloaded:
         """Return the exception that unwinds the statement in the node.
@@ -395,46 +365,45 @@ class Worker:
         """
         self._is_followed = True
         session, connection = self._session, self._session.connection
-        parts: list[bytes] = []
+        channel = self.process.channel
         busy: LockConflict | None = None
         try:
             while True:
-                packet = self._receive()
-                if packet is None:
+                try:
+                    frame, is_idle = channel.read_part(), False
+                except BlockingIOError:
+                    frame, is_idle = None, True
+                except EOFError:
+                    yield from self._explain_end()
+                if is_idle:
                     since = perf_counter()
-                    self._loop.add_reader(self._socket.fileno(), self._readable)
+                    channel.watch(self._readable)
                     yield Sleep(LISTEN_SECONDS)
-                    self._loop.remove_reader(self._socket.fileno())
+                    channel.watch(None)
                     if perf_counter() - since >= LISTEN_SECONDS:
                         self._check_not_hung()
                     continue
-                if not packet:
-                    yield from self._explain_end()
                 self._silent_count = 0  # A worker that waits for storage nodes sleeps, but asks for the range map.
-                kind = packet[0]
-                if kind == ipc.ALIVE:  # A late reply to the startup check
-                    continue
-                parts.append(packet[1:])
-                if kind == ipc.PART:
+                if frame is None:
                     yield TICK
                     continue
+                kind, parts = frame
+                if kind == ipc.ALIVE:
+                    continue
                 if kind == ipc.OUTPUT:
-                    if (
-                        connection.write_paused
-                        # Wait before sending, not after, so that the statement can end before the client reads its last
-                        # row.
-                    ):
+                    # Wait before sending, so that the statement can end before the client reads its last row.
+                    if connection.write_paused:
                         self._pool.set_blocked(self, True)
                         while connection.write_paused:
                             yield WRITABLE
                         self._pool.set_blocked(self, False)
                     for part in parts:
                         connection.send(part)
-                    parts = []
+                    parts.clear()
                     yield TICK
                     continue
-                value = pickle.loads(parts[0] if len(parts) == 1 else b"".join(parts))
-                parts = []
+                value = channel.decode(parts)
+                parts.clear()
                 transaction = session.block.transaction
                 if kind == ipc.REQUEST:
                     role, is_restricted, verb, arguments = value
@@ -476,47 +445,22 @@ class Worker:
         if not self._open:
             return
         self._open = False
-        self._loop.remove_reader(self._socket.fileno())
-        self._socket.close()
-        if self._status is None:
-            # The process has not been reaped, so its PID cannot have been reused.
+        cpu_seconds = self.process.cpu_seconds
+        self.process.channel.close()
+        if self.process.status is None:
             with suppress(OSError):  # Without a free file descriptor, the worker must still be killed.
-                self._cpu_seconds = system.activity(self._process)[1]
-            os.kill(self._process, signal.SIGKILL)
+                cpu_seconds = system.activity(self.process.pid)[1]
         meter, (seconds, read, written) = self.tasks.meter, USED.unpack(self._used)
-        meter.seconds += max(seconds, self._cpu_seconds)
+        meter.seconds += max(seconds, cpu_seconds)
         if self._is_followed:  # Otherwise the node has read and written the same.
             meter.read += read
             meter.written += written
-        self._reap()
-
-    def _reap(self) -> None:
-        if self._has_ended():
-            self._pool.forget(self)
-        else:
-            self._loop.call_later(REAP_SECONDS, self._reap)
-
-    def _has_ended(self) -> bool:
-        if self._status is None:
-            process, status, resources = os.wait4(self._process, os.WNOHANG)
-            if process:
-                self._cpu_seconds = resources.ru_utime + resources.ru_stime
-                self._status = os.waitstatus_to_exitcode(status)
-        return self._status is not None
+        self.process.kill(partial(self._pool.forget, self))
 
     # ── messages from the worker ───────────────────────────────────────────────────────────────────────────────────
 
-    def _receive(self) -> bytes | None:
-        """Return the next packet, b"" if the worker has exited, or None if no packet is available yet."""
-        try:
-            return self._socket.recv(ipc.PACKET_BYTES)
-        except BlockingIOError:
-            return None
-        except ConnectionResetError:
-            return b""
-
     def _readable(self) -> None:
-        self._loop.remove_reader(self._socket.fileno())
+        self.process.channel.watch(None)
         schedule_slice(self._loop, self._wake)
 
     def _wake(self) -> None:
@@ -534,13 +478,7 @@ class Worker:
             answer = yield from self._sleeping(getattr(self._session.context.system, method)(*rest))
         else:
             answer = _answer_of(partial(getattr(self, f"_do_{verb}"), *arguments))
-        for packet in ipc.packets_of(ipc.ANSWER, answer):
-            while True:
-                try:
-                    self._socket.sendmsg(packet)
-                    break
-                except BlockingIOError:  # The worker has not read the earlier packets yet.
-                    yield Sleep(REAP_SECONDS)
+        self.process.channel.send(answer, ipc.ANSWER)
 
     def _sleeping(self, waiting: Generator[float, None, Any]) -> Generator[Signal, None, tuple[bool, Any]]:
         """Run a generator that yields seconds to wait, as part of the session's task. Return (succeeded, value)."""
@@ -628,7 +566,7 @@ class Worker:
         """Raise 58000 if the worker appears to be blocked on a mutex that no thread will release."""
         if self.is_stopped:
             return
-        is_asleep, cpu_seconds = system.activity(self._process)
+        is_asleep, cpu_seconds = system.activity(self.process.pid)
         if is_asleep is False or cpu_seconds != self._checked_cpu_seconds:
             self._checked_cpu_seconds = cpu_seconds
             self._silent_count = 0
@@ -636,7 +574,7 @@ class Worker:
         self._silent_count += 1
         if self._silent_count >= SILENCE_MAX:
             self._pool.hung += 1
-            logger.error("forked worker %d is hung and will be killed", self._process)
+            logger.error("forked worker %d is hung and will be killed", self.process.pid)
             raise SqlError(
                 "58000", "the worker process running this statement stopped responding", hint="Run the statement again."
             )
@@ -646,12 +584,13 @@ class Worker:
 
         SIGABRT (from C++ code) and SIGKILL (from the kernel) mean out of memory. Any other exit is an internal error.
         """
-        while not self._has_ended():
+        while not self.process.has_exited():
             yield Sleep(REAP_SECONDS)
-        if self._status in (-signal.SIGABRT, -signal.SIGKILL):
+        status = self.process.status
+        if status in (-signal.SIGABRT, -signal.SIGKILL):
             raise ipc.out_of_memory()
-        logger.error("forked worker %d exited with status %s", self._process, self._status)
-        raise SqlError("XX000", f"internal error: the process that ran this statement ended with status {self._status}")
+        logger.error("forked worker %d exited with status %s", self.process.pid, status)
+        raise SqlError("XX000", f"internal error: the process that ran this statement ended with status {status}")
 
 
 def _answer_of(call: Callable[[], Any]) -> tuple[bool, Any]:
@@ -664,11 +603,15 @@ def _answer_of(call: Callable[[], Any]) -> tuple[bool, Any]:
         return False, ipc.describe_error(error)
 
 
-def _has_started(process: int, connection: socket.socket, pins: list[ForkPin]) -> bool:
+def _test_read(pins: list[ForkPin], node: Channel) -> None:
+    os.nice(NICENESS)
+    for pin in pins:
+        pin.try_read()
+    node.write(b"", ipc.ALIVE)
+
+
+def _has_started(process: ChildProcess, pins: list[ForkPin]) -> bool:
     """Check whether a new worker has completed its test read, or is sure to when it is scheduled."""
-    connection.settimeout(ALIVE_SECONDS)
-    try:
-        connection.recv(1)
-    except TimeoutError:
-        return not system.activity(process)[0] and all(pin.is_current() for pin in pins)
-    return True
+    if process.channel.has_input(ALIVE_SECONDS):
+        return True
+    return not system.activity(process.pid)[0] and all(pin.is_current() for pin in pins)

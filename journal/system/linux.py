@@ -100,11 +100,6 @@ def user_of(connected: socket.socket) -> int | None:
     return int(user_id)
 
 
-def packet_socket_pair() -> tuple[socket.socket, socket.socket]:
-    """Return connected sockets on which each `recv` returns the data of one `sendmsg`."""
-    return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-
-
 # ── processes and clocks ──────────────────────────────────────────────────────────────────────────────────────────────
 
 _PR_SET_PDEATHSIG = 1

@@ -10,11 +10,10 @@ import resource
 import select
 import socket
 import stat
-import struct
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -80,8 +79,6 @@ TCP_KEEPIDLE: int | None = getattr(socket, "TCP_KEEPIDLE", getattr(socket, "TCP_
 TCP_KEEPINTVL: int | None = getattr(socket, "TCP_KEEPINTVL", None)
 TCP_KEEPCNT: int | None = getattr(socket, "TCP_KEEPCNT", None)
 TCP_USER_TIMEOUT: int | None = None
-_BUFFER_BYTES = 256 << 10  # the default of macOS is 8 KiB
-_LENGTH = struct.Struct("I")
 _getpeereid = getattr(ctypes.CDLL(None), "getpeereid", None)
 
 
@@ -91,45 +88,6 @@ def user_of(connected: socket.socket) -> int | None:
     if _getpeereid is None or _getpeereid(connected.fileno(), ctypes.byref(user), ctypes.byref(group)) != 0:
         return None
     return user.value
-
-
-class _PacketSocket(socket.socket):
-    """A stream socket that sends each packet after its length, because macOS has no SOCK_SEQPACKET."""
-
-    def __init__(self, stream: socket.socket) -> None:
-        super().__init__(fileno=stream.detach())
-        for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
-            self.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
-        self._unsent = self._received = b""
-
-    def sendmsg(self, buffers: Iterable[Any], *_: Any) -> int:
-        """Send one packet. After BlockingIOError the caller must repeat the call, which then sends the rest."""
-        packet = b"".join(buffers)
-        self._unsent = self._unsent or _LENGTH.pack(len(packet)) + packet
-        while self._unsent:
-            self._unsent = self._unsent[self.send(self._unsent) :]
-        return len(packet)
-
-    def recv(self, *_: int) -> bytes:
-        """Return one whole packet, or b"" if the peer has closed. After BlockingIOError, the next call continues."""
-        if not (self._fill(_LENGTH.size) and self._fill(_LENGTH.size + _LENGTH.unpack_from(self._received)[0])):
-            return b""
-        packet, self._received = self._received[_LENGTH.size :], b""
-        return packet
-
-    def _fill(self, size_bytes: int) -> bool:
-        # Reading ahead would hide the next packet from the event loop.
-        while len(self._received) < size_bytes:
-            if not (data := super().recv(size_bytes - len(self._received))):
-                return False
-            self._received += data
-        return True
-
-
-def packet_socket_pair() -> tuple[socket.socket, socket.socket]:
-    """Return connected sockets on which each `recv` returns the data of one `sendmsg`."""
-    here, there = socket.socketpair()
-    return _PacketSocket(here), _PacketSocket(there)
 
 
 # ── processes and clocks ──────────────────────────────────────────────────────────────────────────────────────────────

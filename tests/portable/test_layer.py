@@ -1,6 +1,6 @@
 """Only `journal.system` makes Linux's own calls, and its portable variant handles what macOS does differently.
 
-Method: search the source, and call `journal.system.posix` directly with small buffers and failing system calls.
+Method: search the source, and call `journal.system.posix` directly with failing system calls.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import os
 import re
 import resource
 import socket
-from contextlib import suppress
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -50,28 +49,6 @@ def test_both_variants_have_the_same_names() -> None:
     public = re.compile(r"^(?:def |class )?([a-zA-Z]\w*)(?:\(|:| =)", re.MULTILINE)
     common, _ = Path(linux.__file__).read_text().split("without a portable counterpart")
     assert set(public.findall(common)) == set(public.findall(Path(posix.__file__).read_text()))
-
-
-def test_packets_stay_whole_with_small_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(posix, "_BUFFER_BYTES", 4096)
-    here, there = posix.packet_socket_pair()
-    with here, there:
-        here.setblocking(False)
-        there.setblocking(False)
-        packets = [os.urandom(size) for size in (1, 65536, 2, 3, 30000)]
-        unsent, received = packets.copy(), []
-        while len(received) < len(packets):
-            with suppress(BlockingIOError):
-                while unsent:
-                    here.sendmsg(unsent[:1])
-                    del unsent[0]
-            with suppress(BlockingIOError):
-                received.append(there.recv(65536))
-        assert received == packets
-        with pytest.raises(BlockingIOError):
-            here.sendmsg([bytes(65536)])
-        here.close()
-        assert there.recv(65536) == b""  # not a part of the packet
 
 
 @pytest.mark.parametrize("getpeereid", [None, lambda *_: -1])

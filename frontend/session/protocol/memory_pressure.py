@@ -40,7 +40,7 @@ def end_largest(services: Services, excess_bytes: int, worker_bytes: Mapping[int
     Args:
         worker_bytes: The private memory of each forked worker, by process ID.
     """
-    in_workers = {worker.tasks: worker_bytes.get(worker.pid, 0) for worker in services.workers.running}
+    in_workers = {worker.tasks: worker_bytes.get(worker.process.pid, 0) for worker in services.workers.running}
     clients = [client for client in clients_of(services) if not _is_committing(client)]
     holders = [_session(client) for client in clients]
     holders += [

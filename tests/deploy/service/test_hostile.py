@@ -22,11 +22,12 @@ from msgspec.structs import replace
 
 from deploy.service import clusters, model, router, supervisor
 from deploy.service.api import serve_api
-from deploy.service.channel import Channel, Status
+from deploy.service.channel import Status
 from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.operations import Caller, Operations
 from deploy.service.server import _certificates
 from deploy.service.settings import ServiceSettings
+from frontend.offload.channel import PICKLE, Channel
 from frontend.wire.auth.access_keys import AccessKey
 from frontend.wire.tls import load_server_tls
 
@@ -100,9 +101,9 @@ async def attack_router(directory: Path, attack: Any) -> None:
     settings = ServiceSettings(data_directory=str(directory), wake_seconds_max=600)
     store, files = ClusterStore(settings), _certificates(settings)
     await store.save(CLUSTER)
-    channel, theirs = Channel.pair()
+    channel, theirs = Channel.pair(PICKLE)
     channel.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
-    Channel(theirs).offer(Status(None, 0))
+    Channel(theirs, PICKLE).offer(Status(None, 0))
     processes = supervisor.Supervisor(settings, store, Mock(fork=lambda _: channel))
     routing = router.Router(settings, processes, load_server_tls(files.certificate_file, files.key_file))
     with theirs, channel.socket, socket.create_server(("127.0.0.1", 0)) as listening:
@@ -157,14 +158,14 @@ def test_clients_that_wait_for_a_busy_cluster_are_limited(tmp_path: Path, monkey
 def test_a_stall_of_the_service_does_not_kill_its_clusters(tmp_path: Path) -> None:
     async def stall() -> None:
         settings = ServiceSettings(data_directory=str(tmp_path))
-        store, (channel, theirs) = ClusterStore(settings), Channel.pair()
+        store, (channel, theirs) = ClusterStore(settings), Channel.pair(PICKLE)
         await store.save(CLUSTER)
         processes = supervisor.Supervisor(settings, store, Mock(fork=lambda _: channel))
         with theirs, channel.socket:
-            Channel(theirs).offer(Status(None, 0))
+            Channel(theirs, PICKLE).offer(Status(None, 0))
             async with processes.awake(NAME):
                 (process,) = processes._processes.values()
-                Channel(theirs).offer(Status(None, 0))  # this heartbeat arrives while the service is suspended
+                Channel(theirs, PICKLE).offer(Status(None, 0))  # this heartbeat arrives while the service is suspended
                 process.kill_at = 0.0
                 processes._schedule()
                 assert process.phase == "serving"

@@ -23,7 +23,7 @@ def workers(monkeypatch: pytest.MonkeyPatch) -> WorkerPool:
     session.tasks.node_waits, session.tasks.is_running_here = 0, False
 
     def fork(_: object) -> Worker:
-        worker = Worker(pool, session, 0, Mock(), Mock())
+        worker = Worker(pool, session, Mock(), Mock())
         pool.running.add(worker)
         return worker
 

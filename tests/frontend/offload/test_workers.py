@@ -511,12 +511,12 @@ def test_a_worker_that_cannot_read_is_forked_again(
 
     view = HeldView()
     copies = WorkerPool(1)
-    process, way, _ = copies._fork(view, None)  # type: ignore[arg-type]
-    if not process:
+    process, _ = copies._fork(view, None)  # type: ignore[arg-type]
+    if not process.pid:
         os._exit(0)
     assert (view.forks, copies.hung) == (3, 2)
-    assert os.waitpid(process, 0) == (process, 0)
-    way.close()
+    assert os.waitpid(process.pid, 0) == (process.pid, 0)
+    process.channel.close()
 
 
 @pytest.mark.long
