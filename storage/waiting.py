@@ -78,16 +78,48 @@ class WouldBlock(Exception):
 
 
 class Waiter(Protocol):
-    """The owner of the work that runs on a `Stack`."""
+    """The owner of the work that runs on a `Stack`: a session's task, or a `Job`."""
 
-    def wait_for_read(self, pending: Pending) -> None:
+    def run(self) -> Any:
+        """Do the work. This is called on the stack."""
+
+    def wait(self, pending: Pending, /) -> None:
         """Suspend the current greenlet until `pending` is done."""
 
 
+Outcome = tuple[Any, BaseException | None]
+"""What `Waiter.run` has returned, or raised."""
+
+
 class Stack(greenlet):  # type: ignore[misc]  # greenlet has no type hints
-    """A greenlet whose code may wait while `waiter` is set."""
+    """A greenlet whose code may wait while `waiter` is set. It is reused, because creating one is slow."""
 
     waiter: Waiter | None = None
+    _outcome: Outcome | None = None
+
+    def run(self) -> None:
+        """Run the work of one waiter after another. This is the greenlet's main function."""
+        while True:
+            self.parent.switch()  # Hot path: `switch_back`, inlined
+            assert self.waiter is not None
+            try:
+                self._outcome = self.waiter.run(), None
+            except BaseException as error:
+                self._outcome = None, error
+
+    def resume(self, error: BaseException | None = None) -> Outcome | None:
+        """Begin or continue the work, raising `error` where it waits. Return None if it waits again."""
+        self.parent = getcurrent()
+        if error is None:
+            self.switch()
+        else:
+            self.throw(error)
+        outcome = self._outcome
+        if outcome is not None:
+            self._outcome = self.waiter = None
+            if len(_idle.stacks) < STACKS_KEPT_MAX:
+                _idle.stacks.append(self)
+        return outcome
 
 
 class _StackPadding(ctypes.Structure):
@@ -98,9 +130,26 @@ _call_below = ctypes.CFUNCTYPE(None, _StackPadding)
 """Wraps a function so that it takes a `LOOP_BYTES_MAX`-byte argument, which C passes on the stack."""
 
 
-def new_stack(main: Callable[[], None]) -> Stack:
-    """Create a greenlet and run `main` on it until that first switches back, which it must do immediately."""
-    stack = Stack(main)
+class _Idle(threading.local):
+    """The idle greenlets of one thread. A greenlet cannot change threads."""
+
+    def __init__(self) -> None:
+        self.stacks: list[Stack] = []
+
+
+_idle = _Idle()
+
+
+def take_stack(waiter: Waiter) -> Stack:
+    """Return a stack whose `resume` will call `waiter.run`. It becomes idle again when that call ends."""
+    stack = _idle.stacks.pop() if _idle.stacks else _new_stack()
+    stack.waiter = waiter
+    stack.gr_context = copy_context()  # Callbacks that the work schedules inherit the caller's context.
+    return stack
+
+
+def _new_stack() -> Stack:
+    stack = Stack()
     _call_below(lambda _: stack.switch())(_StackPadding())  # A stack starts where it is first switched to.
     return stack
 
@@ -151,7 +200,7 @@ def wait(pending: Pending) -> None:
         if _block is not None:
             _block(pending)
         elif (waiter := getattr(getcurrent(), "waiter", None)) is not None:
-            waiter.wait_for_read(pending)
+            waiter.wait(pending)
         else:
             raise WouldBlock(pending)
     if pending.error is not None:
@@ -161,26 +210,6 @@ def wait(pending: Pending) -> None:
 # ── for background work ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class _Idle(threading.local):
-    """The idle greenlets of one thread. A greenlet cannot change threads."""
-
-    def __init__(self) -> None:
-        self.stacks: list[Stack] = []
-
-
-_idle = _Idle()
-
-
-def _run_jobs() -> None:
-    """Run one job after another. This is the main function of the greenlets of `start`."""
-    stack = getcurrent()
-    assert isinstance(stack, Stack)
-    while True:
-        switch_back()
-        assert isinstance(stack.waiter, Job)
-        stack.waiter.run()
-
-
 class Job:
     """A call of a function on a greenlet of its own. See `start`.
 
@@ -188,15 +217,12 @@ class Job:
         grown_bytes: By how much the process's memory has grown during the call, if a watchdog measures that.
     """
 
-    __slots__ = ("_done", "_function", "_outcome", "_stack", "grown_bytes")
+    __slots__ = ("_done", "_function", "_stack", "grown_bytes")
 
     def __init__(self, function: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
         self._function, self.grown_bytes = function, 0
         self._done: Callable[[Any, BaseException | None], object] | None = done
-        self._outcome: tuple[Any, BaseException | None] | None = None
-        stack = _idle.stacks.pop() if _idle.stacks else new_stack(_run_jobs)
-        stack.waiter, stack.gr_context = self, copy_context()
-        self._stack: Stack | None = stack
+        self._stack: Stack | None = take_stack(self)
 
     def cancel(self) -> None:
         """Unwind the function with GeneratorExit if it is waiting. `done` is not called afterward."""
@@ -204,14 +230,11 @@ class Job:
         if self._stack is not getcurrent():
             self.resume(GeneratorExit())
 
-    def run(self) -> None:
+    def run(self) -> Any:
         """Call the function. This runs on the job's greenlet."""
-        try:
-            self._outcome = self._function(), None
-        except BaseException as error:
-            self._outcome = None, error
+        return self._function()
 
-    def wait_for_read(self, pending: Pending) -> None:
+    def wait(self, pending: Pending) -> None:
         """Suspend the function until `pending` is done."""
         if self._done is None:
             raise GeneratorExit
@@ -220,20 +243,9 @@ class Job:
 
     def resume(self, error: BaseException | None = None) -> None:
         """Run the function until it waits or ends, and report its outcome in the latter case."""
-        stack = self._stack
-        if stack is None:
+        if self._stack is None or (outcome := self._stack.resume(error)) is None:
             return
-        stack.parent = getcurrent()
-        if error is None:
-            stack.switch()
-        else:
-            stack.throw(error)
-        outcome, self._outcome = self._outcome, None
-        if outcome is None:
-            return
-        self._stack = stack.waiter = None
-        if len(_idle.stacks) < STACKS_KEPT_MAX:
-            _idle.stacks.append(stack)
+        self._stack = None
         if self._done is not None:
             self._done(*outcome)
 

@@ -22,7 +22,7 @@ from frontend.columnar.messages import Answer
 from frontend.columnar.store import ColumnStore, Credit, Question
 from frontend.settings.settings import ANALYTICS
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
-from frontend.sql.executor.state import Batch, ExecutionState, Sleep, size_of
+from frontend.sql.executor.state import Batch, ExecutionState, size_of
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
@@ -163,7 +163,7 @@ class ColumnarPlan:
                         if not has_asked:
                             price = self._store.price_seconds(found.scans)
                             _refuse(state, "they are not built yet" if price < math.inf else _FAILURES["unavailable"])
-                        yield from _in_node(state, Credit(found.scans, meter.reading()[0] - began))
+                        yield from state.context.system.ask_columns(Credit(found.scans, meter.reading()[0] - began))
                     return compiled
                 if held is not None and batch:
                     held += batch
@@ -242,10 +242,12 @@ class ColumnarPlan:
 
     def _ask(
         self, state: ExecutionState, found: Split, seconds_max: float, is_forced: bool
-    ) -> Generator[Sleep, None, tuple[Split, Answer]]:
+    ) -> Generator[float, None, tuple[Split, Answer]]:
         """Have DuckDB run the statements, and again with wider numerics after an overflow."""
         snapshot = (state.cursor_view or state.transaction).snapshot
-        answer = yield from _in_node(state, Question(snapshot, found.scans, found.statements, seconds_max, is_forced))
+        answer = yield from state.context.system.ask_columns(
+            Question(snapshot, found.scans, found.statements, seconds_max, is_forced)
+        )
         if answer.failure == "overflow" and not found.is_wide:
             self._is_wide = True
             if (wide := self._split(state, is_forced)) is not None:
@@ -262,19 +264,6 @@ class ColumnarPlan:
 def _refuse(state: ExecutionState, reason: str) -> Split | None:
     state.context.notice("00000", f"the query does not use columns: {reason}", severity="DEBUG")
     return None
-
-
-def _in_node(state: ExecutionState, request: Question | Credit) -> Generator[Sleep, None, Answer]:
-    """Pass a request to the node's `ColumnStore`, even from a forked worker."""
-    waits = state.context.system.ask_columns(request)
-    try:
-        while True:
-            yield Sleep(next(waits))
-    except StopIteration as end:
-        answer: Answer = end.value
-        return answer
-    finally:
-        waits.close()
 
 
 def may_use_columns(bound: logical.BoundStatement) -> bool:

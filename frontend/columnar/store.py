@@ -27,6 +27,7 @@ from frontend.columnar.formats import TableUse, format_of, is_narrow
 from frontend.columnar.messages import Answer, ColumnFormat, Version, version_bytes
 from frontend.offload.channel import Channel
 from frontend.offload.child_process import ChildProcess
+from frontend.offload.tasks import until_done
 from journal.errors import CorruptData
 from storage.catalog.objects import Table
 from storage.encoding import keys
@@ -218,21 +219,9 @@ class ColumnStore:
         if isinstance(request, Credit):
             self._credit(request)
             return Answer()
-
-        def wake(_: object) -> None:
-            if is_waiting:
-                tasks.wake()
-
-        is_waiting = True
         tables = self._provide(request)
         asking = self._spawn(self._ask(request, tables, tasks.meter))
-        asking.add_done_callback(wake)
-        try:
-            while not asking.done():
-                yield MAINTENANCE_SECONDS
-        finally:
-            is_waiting = False
-            asking.cancel()
+        yield from until_done(tasks, asking)
         answer: Answer = Answer(failure="unavailable") if asking.cancelled() else asking.result()
         self.outcomes["refused" if answer.failure else "answered"] += 1
         for table in filter(None, tables):

@@ -13,8 +13,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
-from frontend.offload.tasks import TICK
-from frontend.sql.executor.state import Sleep
+from frontend.offload.tasks import TICK, is_sleep
 from frontend.transaction.meter import Meter
 
 if TYPE_CHECKING:
@@ -88,9 +87,9 @@ async def run_background_job(workers: WorkerPool, job: BackgroundJob, work: Work
     try:
         while True:
             signal = next(following)
-            if isinstance(signal, Sleep):
+            if is_sleep(signal):
                 try:
-                    async with asyncio.timeout(signal.seconds):
+                    async with asyncio.timeout(signal):
                         await job.woken.wait()
                 except TimeoutError:
                     continue

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from frontend.offload.interfaces import OffloadSessionState
 from frontend.offload.interruptible import OffloadableTask, Work, WorkerHandle, offloaded_to
-from frontend.sql.executor.state import Sleep
+from frontend.offload.tasks import is_sleep
 from storage import waiting
 
 if TYPE_CHECKING:
@@ -100,7 +100,7 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
             thrown = error
             continue
         # Sleeping work may be waiting for a lock or a verdict, and a worker would never be notified of either.
-        if worked > WORK_SECONDS_MAX and not isinstance(signal, Sleep) and _may_fork(session):
+        if worked > WORK_SECONDS_MAX and not is_sleep(signal) and _may_fork(session):
             worker = workers.fork(session)
             workers.run_if_worker(work)
     work.close()

@@ -8,7 +8,7 @@ there. When a slice ends, the connection is suspended and the rest is queued beh
     PARK        wait until `wake` is called (a verdict, a reserved sequence block)
     WRITABLE    wait until the client has read the pending output
     COPY_WAIT   return from the message handler; the next CopyData resumes the task
-    Sleep(s)    wait for s seconds (pg_sleep) or `wake`; with 0, only let other sessions run; with inf, set no timer
+    seconds     wait that long (pg_sleep) or for `wake`; with 0, only let other sessions run; with inf, set no timer
 
 No asyncio task or future is involved, so waiting for a verdict costs one callback.
 
@@ -17,11 +17,9 @@ takes several iterations to reach the disk and the other nodes and return, and i
 of every busy session. Slices are therefore queued (`schedule_slice`), and each iteration runs only one.
 
 **Waiting inside an expression.** nextval is called by plain functions deep inside a plan, a sort key, or a default,
-where no generator can yield. Each slice therefore runs on its own stack (a greenlet), which `TaskRunner.wait_for_wake`
-suspends until `wake`, a cancel request, or a timeout. Stacks are reused, because creating one takes longer than most
-slices. Switching to a stack and back costs 0.4 µs per slice.
-
-**Waiting for a storage node** suspends the greenlet in the same way (`storage.waiting`, `TaskRunner.wait_for_read`).
+where no generator can yield. Each slice therefore runs on its own stack (`storage.waiting`), and such code passes the
+same signal to `TaskRunner.wait` instead. So does a read from a storage node, with its `Pending`. Switching to a stack
+and back costs 0.4 µs per slice.
 
 **Planning** neither yields nor waits. It also consists of plain functions, and any of them may turn out to be slow, so
 the watchdog (`frontend.offload.watchdog`) preempts the task between any two instructions.
@@ -34,20 +32,18 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Generator
-from contextvars import copy_context
 from math import inf
 from time import perf_counter, thread_time
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeGuard, TypeVar
 
 from greenlet import getcurrent
 
 from frontend.errors import SqlError
-from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import UNMETERED, Meter
 from journal.errors import NodeFatal
 from storage.encoding.rows import RecordMismatch
-from storage.waiting import STACKS_KEPT_MAX, Pending, ReadFailed, Stack, new_stack, switch_back
+from storage.waiting import Pending, ReadFailed, Stack, switch_back, take_stack
 
 if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
@@ -74,8 +70,13 @@ WRITABLE: Final = _Named("WRITABLE")
 COPY_WAIT: Final = _Named("COPY_WAIT")
 
 Result = TypeVar("Result")
-Signal = _Named | Sleep
+Signal = _Named | float
 Task = Generator[Signal, None, None]
+
+
+def is_sleep(signal: object) -> TypeGuard[float]:
+    """Check whether a signal is a number of seconds."""
+    return isinstance(signal, (float, int))
 
 
 class Interrupted(BaseException):
@@ -145,30 +146,13 @@ def _run_next(loop: asyncio.AbstractEventLoop, places: deque[_QueueEntry]) -> No
         _run_first(loop, places)
 
 
-class _Stacks(threading.local):
-    """The idle greenlets of one thread, and the meter of its running slice. A greenlet cannot change threads."""
+class _Running(threading.local):
+    """The meter of the slice that one thread is running."""
 
-    def __init__(self) -> None:
-        self.timed: Meter | None = None
-        self.idle: list[Stack] = []
+    meter: Meter | None = None
 
 
-_stacks = _Stacks()
-_next_slice: list[tuple[TaskRunner, BaseException | None]] = []
-"""Passes the next slice to the greenlet that runs it. A switch argument would stay alive while the greenlet is idle."""
-
-
-def _run_slices() -> None:
-    """Run one slice after another, of any task. This is the main function of every greenlet."""
-    switch_back()
-    while True:
-        runner, error = _next_slice.pop()
-        try:
-            runner.run_slice(error)
-        except BaseException as failure:
-            runner.raised = failure  # Re-raised by the caller that started the slice.
-        del runner, error
-        switch_back()
+_running = _Running()
 
 
 class TaskRunner:
@@ -183,12 +167,11 @@ class TaskRunner:
         is_attempting: A message handler is making the first attempt of a statement that calls routines.
         node_waits: The number of waits in progress that only the node process can complete (`in_node`).
         grown_bytes: By how much the node's memory has grown while the task was running, as the watchdog has seen it.
-        raised: An exception from the last slice, to be re-raised in the caller that started the slice.
     """
 
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
-        "_stack", "_suspended", "_task", "_woken", "_writing", "deadline", "meter", "node_waits", "raised",
+        "_stack", "_suspended", "_task", "_woken", "deadline", "meter", "node_waits", "_thrown",
         "grown_bytes", "is_attempting", "uninterruptible",
     )  # fmt: skip
 
@@ -199,10 +182,9 @@ class TaskRunner:
         self._stack: Stack | None = None  # The greenlet on which the current slice is running or paused
         self._paused_mid_slice = False
         self._suspended = False
-        self._parked = False
+        self._parked: Signal | None = None  # The signal whose wait `wake` ends
         self._reading: Pending | None = None
         self._woken = False
-        self._writing = False
         self._scheduled: Any = None
         self._slice_end = 0.0
         self._cancelled: SqlError | None = None
@@ -210,7 +192,7 @@ class TaskRunner:
         self.node_waits = self.grown_bytes = 0
         self.is_attempting = False
         self.uninterruptible = False
-        self.raised: BaseException | None = None
+        self._thrown: BaseException | None = None  # To be raised in the task when its next slice begins
 
     @property
     def session(self) -> Any:
@@ -229,7 +211,7 @@ class TaskRunner:
 
     @property
     def is_waiting_for_read(self) -> bool:
-        """Check whether the task is suspended in `wait_for_read`."""
+        """Check whether the task waits for a `Pending`."""
         return self._reading is not None
 
     def start(self, task: Task) -> None:
@@ -259,8 +241,8 @@ class TaskRunner:
 
         If it is not, its next such wait is skipped.
         """
-        if self._parked:
-            self._parked = False
+        if self._parked is not None:
+            self._parked = None
             self._unschedule()
             self._advance(None)
         else:
@@ -268,20 +250,20 @@ class TaskRunner:
 
     def writable(self) -> None:
         """Resume a task that yielded WRITABLE, after the client has resumed reading."""
-        if self._parked and self._writing:
+        if self._parked is WRITABLE:
             self.wake()
 
     @property
     def is_working(self) -> bool:
         """Check whether a task has begun and waits only for its next time slice."""
-        return self._task is not None and not self._parked
+        return self._task is not None and self._parked is None
 
     def interrupt(self, error: SqlError) -> None:
         """Raise `error` inside the task at its next yield, unless the task has already proposed a commit."""
         if self._task is None or self.uninterruptible:
             return
-        if self._parked:
-            self._parked = False
+        if self._parked is not None:
+            self._parked = None
             self._unschedule()
             self._advance(error)
         else:
@@ -297,8 +279,8 @@ class TaskRunner:
         """Stop the task permanently, because the connection was lost or an error was reported."""
         task, self._task = self._task, None
         self._unschedule()
-        self._parked = self._woken = self._suspended = False
-        self.uninterruptible = False
+        self._parked = None
+        self._woken = self._suspended = self.uninterruptible = False
         if self._paused_mid_slice:
             self._advance(GeneratorExit())
         if task is not None:
@@ -316,51 +298,60 @@ class TaskRunner:
         finally:
             self.node_waits -= 1
 
-    def wait_for_wake(self, seconds: float) -> None:
-        """Suspend the task, from any call depth, until `wake` is called or `seconds` have passed.
+    def wait(self, signal: Signal | Pending) -> None:
+        """Do what yielding `signal` does, or wait until a `Pending` is done, from any call depth inside the task.
 
         Raises:
             SqlError: The statement was canceled or timed out.
+            Interrupted: The same, for TICK and a `Pending`, whose callers may treat errors as results.
+        """
+        if isinstance(signal, Pending):
+            self._wait_for_read(signal)
+        elif signal is PARK and self._woken:
+            self._woken = False
+        elif signal is PARK or signal is WRITABLE or is_sleep(signal):
+            if (error := self._interruption(perf_counter())) is not None:
+                raise error
+            self._park(signal)
+            self._pause()
+        else:
+            self.tick()  # Also for the empty batches that the executor yields.
+
+    def wait_for_wake(self, seconds: float, *, keeps_barrier: bool = False) -> None:
+        """Call `wait` for at most `seconds`, unless `wake` has already been called.
+
+        Args:
+            keeps_barrier: The wake-up waits for no other session, so the last read barrier may still be shared.
+
+        Raises:
             RuntimeError: The caller is not running inside this task.
         """
         if not self.is_running_here:
             self.abandon_attempt()
             raise RuntimeError("cannot wait outside the running task")
-        if self._woken:
-            self._woken = False
-            return
-        error = self._interruption(perf_counter())
-        if error is not None:
-            raise error
+        fresh_until, slice_end = self._connection.fresh_until, self._slice_end
+        self.wait(PARK if self._woken else seconds)
+        self._slice_end = slice_end  # One callback may wake many tasks, which must not each run for a whole slice.
+        if keeps_barrier:
+            self._connection.fresh_until = fresh_until
+
+    def _pause(self) -> None:
+        """Leave the slice in the middle, until `_advance` continues it."""
         self._paused_mid_slice = True
-        self._park(seconds)
         switch_back()
 
-    def wait_for_answer(self, seconds: float) -> None:
-        """Call `wait_for_wake` for a reply that waits for no other session, and keep sharing the last read barrier."""
-        fresh_until = self._connection.fresh_until
-        self.wait_for_wake(seconds)
-        self._connection.fresh_until = fresh_until
-
-    def wait_for_read(self, pending: Pending) -> None:
-        """Suspend the task, from any call depth, until a read from a storage node is done.
-
-        Like `preempt`, this leaves calls of `wake` to the code that waits for them.
-
-        Raises:
-            Interrupted: The statement was canceled or timed out.
-        """
+    def _wait_for_read(self, pending: Pending) -> None:
+        """Like `preempt`, this leaves calls of `wake` to the code that waits for them."""
         while (error := self._interruption(now := perf_counter())) is None:
             if pending.is_done:
-                self._slice_end = now + SLICE_SECONDS  # Other sessions have had their turn.
                 return
-            self._paused_mid_slice, self._reading = True, pending
+            self._reading = pending
             self._suspend()
             pending.callbacks.append(self._continue_after_read)
             if self.deadline and not self.uninterruptible:
                 self._scheduled = self._connection.loop.call_later(self.deadline - now, self._continue)
             try:
-                switch_back()
+                self._pause()
             finally:
                 self._reading = None
                 self._unschedule()
@@ -380,11 +371,10 @@ class TaskRunner:
             Interrupted: The statement was canceled or timed out.
         """
         self.abandon_attempt()
-        self._paused_mid_slice = True
         self._suspend()
         loop = self._connection.loop
         self._scheduled = loop.call_later(seconds, self._continue) if seconds else schedule_slice(loop, self._continue)
-        switch_back()
+        self._pause()
         error = self._interruption(perf_counter())
         if error is not None:
             raise Interrupted(error)
@@ -401,24 +391,7 @@ class TaskRunner:
         now = perf_counter()
         if now >= self._slice_end or self._cancelled is not None:
             self.preempt()
-            self._slice_end = perf_counter() + SLICE_SECONDS
         return True
-
-    def obey(self, signal: Signal) -> None:
-        """Do what yielding `signal` does, from any call depth inside the task. Anything else counts as TICK."""
-        if signal is PARK and self._woken:
-            self._woken = False
-        elif signal is PARK or signal is WRITABLE or isinstance(signal, Sleep):
-            if (error := self._interruption(perf_counter())) is not None:
-                raise error
-            self._paused_mid_slice, self._writing = True, signal is WRITABLE
-            self._park(signal.seconds if isinstance(signal, Sleep) else None)
-            try:
-                switch_back()
-            finally:
-                self._writing, self._slice_end = False, perf_counter() + SLICE_SECONDS
-        else:
-            self.tick()
 
     def run_here(self, steps: Generator[Any, None, Result]) -> Result:
         """Run a generator of signals to its end, from any call depth inside the task, and return its result."""
@@ -428,7 +401,7 @@ class TaskRunner:
                 signal = steps.send(None) if thrown is None else steps.throw(thrown)
                 thrown = None
                 try:
-                    self.obey(signal)
+                    self.wait(signal)
                 except BaseException as error:
                     thrown = error.error if isinstance(error, Interrupted) else error
         except StopIteration as end:
@@ -441,69 +414,49 @@ class TaskRunner:
             self._scheduled = None
 
     def _continue(self) -> None:
-        self._scheduled = None
+        self._scheduled = self._parked = None
         if self._task is not None:
-            self._advance(None)
-
-    def _continue_after_sleep(self) -> None:
-        self._scheduled = None
-        if self._task is not None and self._parked:
-            self._parked = False
             self._advance(None)
 
     def _advance(self, error: BaseException | None) -> None:
         """Resume the task until it next suspends. Raise the task's error if it fails without ever having suspended."""
-        outer, _stacks.timed = _stacks.timed, self.meter
+        outer, _running.meter = _running.meter, self.meter
         if outer is not None:  # This task was woken from another's slice.
             outer.stop()
         self.meter.start(thread_time if self._suspended else perf_counter)
+        self._slice_end = perf_counter() + SLICE_SECONDS
         try:
-            self._switch(error)
+            if self._paused_mid_slice:
+                self._paused_mid_slice, stack = False, self._stack
+                assert stack is not None
+                outcome = stack.resume(error)
+            else:
+                self._thrown = error
+                stack = self._stack = take_stack(self)
+                outcome = stack.resume()
+            if outcome is not None:
+                if self._stack is stack:  # Otherwise the connection has gone on to another task.
+                    self._stack = None
+                if outcome[1] is not None and not isinstance(outcome[1], GeneratorExit):
+                    raise outcome[1]
         finally:
             self.meter.stop()
-            _stacks.timed = outer
+            _running.meter = outer
             if outer is not None:
                 outer.start()
 
     def _resume_connection(self, error: SqlError | None) -> None:
         self.meter.stop()  # The connection goes on to later messages, which are timed separately.
-        _stacks.timed = None
+        _running.meter = None
         assert self._stack is not None
         self._stack.waiter = None  # Their inline attempts run on this greenlet, but not in this task.
         self._connection.resume(error)
 
-    def _switch(self, error: BaseException | None) -> None:
-        stack = self._stack
-        if self._paused_mid_slice:
-            assert stack is not None
-            self._paused_mid_slice = False
-            stack.parent = getcurrent()
-            if error is None:
-                stack.switch()
-            else:
-                stack.throw(error)
-        else:
-            idle = _stacks.idle
-            stack = self._stack = idle.pop() if idle else new_stack(_run_slices)
-            stack.parent, stack.waiter = getcurrent(), self
-            stack.gr_context = copy_context()  # Callbacks that the slice schedules inherit the caller's context.
-            _next_slice.append((self, error))
-            stack.switch()
-        if self._paused_mid_slice and self._stack is stack:
-            return
-        stack.waiter = None
-        if len(_stacks.idle) < STACKS_KEPT_MAX:
-            _stacks.idle.append(stack)
-        raised, self.raised = self.raised, None
-        if raised is not None and not isinstance(raised, GeneratorExit):
-            raise raised
-
-    def run_slice(self, error: BaseException | None) -> None:
+    def run(self) -> None:
         """Run the task until its time slice ends, it waits, or it finishes. Called on the slice's own greenlet."""
         task = self._task
         assert task is not None
-        self._writing = False
-        self._slice_end = perf_counter() + SLICE_SECONDS
+        error, self._thrown = self._thrown, None
         try:
             while True:
                 signal = task.send(None) if error is None else task.throw(error)
@@ -521,19 +474,13 @@ class TaskRunner:
                         self._suspended = False
                         self._resume_connection(None)
                     return
-                if signal is WRITABLE:
-                    self._writing = True
-                    self._park(None)
+                if signal is PARK and self._woken:
+                    self._woken = False
+                elif self._cancelled is not None and not self.uninterruptible:
+                    error, self._cancelled = self._cancelled, None
+                else:
+                    self._park(signal)
                     return
-                if signal is PARK:
-                    if self._woken:
-                        self._woken = False
-                        continue
-                    self._park(None)
-                    return
-                assert isinstance(signal, Sleep)
-                self._park(signal.seconds)
-                return
         except StopIteration:
             self._finish(None)
         except SqlError as failure:
@@ -563,24 +510,18 @@ class TaskRunner:
             return statement_timeout()
         return None
 
-    def _park(self, seconds: float | None) -> None:
-        if self._cancelled is not None and not self.uninterruptible:
-            error, self._cancelled = self._cancelled, None
-            self._advance(error)
-            return
+    def _park(self, signal: Signal) -> None:
+        """Begin to wait for PARK, WRITABLE or seconds. The caller then ends or pauses the slice."""
         self._suspend()
-        self._parked = True
+        self._parked = signal
         self._connection.fresh_until = 0.0
-        loop = self._connection.loop
-        if seconds is not None:
-            remaining = self.deadline - perf_counter() if self.deadline else seconds
-            if remaining < seconds:
-                self._scheduled = loop.call_later(max(remaining, 0.0), self.interrupt, statement_timeout())
-            elif seconds != inf:
-                self._scheduled = loop.call_later(seconds, self._continue_after_sleep)
-        elif self._writing and self.deadline:
-            remaining = self.deadline - perf_counter()
+        if signal is PARK:
+            return
+        loop, seconds = self._connection.loop, inf if isinstance(signal, _Named) else signal
+        if self.deadline and (remaining := self.deadline - perf_counter()) < seconds:
             self._scheduled = loop.call_later(max(remaining, 0.0), self.interrupt, statement_timeout())
+        elif seconds != inf:
+            self._scheduled = loop.call_later(seconds, self._continue)
 
     def _suspend(self) -> None:
         if not self._suspended:
@@ -588,14 +529,43 @@ class TaskRunner:
             self._connection.suspend()
 
     def _finish(self, error: SqlError | None) -> None:
-        suspended, self._suspended = self._suspended, False
         self._task = None
-        self.uninterruptible = False
-        self._woken = False
-        if suspended:
+        self.uninterruptible = self._woken = False
+        if self._suspended:
+            self._suspended = False
             self._resume_connection(error)
         elif error is not None:
             raise error
+
+
+class Wakeup:
+    """A callback that ends a task's `sleep`. Unlike `TaskRunner.wake`, a late call cannot end another wait."""
+
+    def __init__(self, tasks: TaskRunner) -> None:
+        self._tasks = tasks
+        self._is_waiting = False
+
+    def __call__(self, _: object = None) -> None:
+        if self._is_waiting:
+            self._tasks.wake()
+
+    def sleep(self, seconds: float) -> Generator[float, None, None]:
+        """Wait until this object is called, or for at most `seconds`."""
+        self._is_waiting = True
+        try:
+            yield seconds
+        finally:
+            self._is_waiting = False
+
+
+def until_done(tasks: TaskRunner, future: asyncio.Future[Any]) -> Generator[float, None, None]:
+    """Make a task wait until a future is done. If the task ends first, cancel the future."""
+    future.add_done_callback(wakeup := Wakeup(tasks))
+    try:
+        while not future.done():
+            yield from wakeup.sleep(1.0)
+    finally:
+        future.cancel()
 
 
 def read_error(failure: ReadFailed) -> SqlError:

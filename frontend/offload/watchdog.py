@@ -61,7 +61,7 @@ GROWTH_BYTES_MIN = 128 << 20
 
 _RUN = asyncio.Runner.run.__code__
 _RESTORE = restore_records.__code__
-_SLICE = TaskRunner.run_slice.__code__
+_SLICE = TaskRunner.run.__code__
 _NESTED = TaskRunner.run_here.__code__  # Its callers expect to be suspended, as when a routine runs DDL.
 
 
@@ -150,7 +150,7 @@ class Watchdog:
             pending = waiting.Pending()
             # After `stop`, nothing could preempt the work again, and it would keep the node from exiting.
             schedule_slice(self._loop, lambda: None if self._loop is None else pending.finish())
-            waiter.wait_for_read(pending)
+            waiter.wait(pending)
         elif lasted >= self._planning_seconds or not _is_planning(frame):
             self._workers.offload(frame)
 

@@ -32,9 +32,8 @@ from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.offload import ipc
 from frontend.offload.channel import Channel
-from frontend.offload.tasks import TICK, WRITABLE, read_error
+from frontend.offload.tasks import TICK, WRITABLE, is_sleep, read_error
 from frontend.sql.ddl.sequence_allocator import RunUsage
-from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal import system
 from journal.errors import BorealError
@@ -244,8 +243,8 @@ class WorkerSide:
                 self._report_used(0.0)
                 if may_return and self._before.writes_too_much():
                     raise WritesTooMuch
-                if isinstance(signal, Sleep):
-                    self.ask("sleep", signal.seconds)
+                if is_sleep(signal):
+                    self.ask("sleep", signal)
                 elif signal is not None and signal is not TICK and signal is not WRITABLE:
                     raise AssertionError(f"unexpected signal {signal} in a forked worker")
                 signal = work.send(None)

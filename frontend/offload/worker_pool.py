@@ -41,7 +41,6 @@ from frontend.offload.interruptible import Offloaded, is_building_shared_cache, 
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
-from frontend.sql.executor.state import Sleep
 from frontend.transaction.lock_requests import end_retries
 from frontend.transaction.locks import LockConflict, LockKey
 from journal import system
@@ -145,9 +144,9 @@ class WorkerPool:
         self._queue[tasks] = role
         try:
             while self._first_in_queue() is not tasks:
-                yield Sleep(LISTEN_SECONDS)  # woken by `_call_next`
+                yield LISTEN_SECONDS  # woken by `_call_next`
             while (seconds := self._next_at - perf_counter()) > 0:
-                yield Sleep(seconds)
+                yield seconds
         finally:
             del self._queue[tasks]
             self._call_next()
@@ -378,7 +377,7 @@ class Worker:
                 if is_idle:
                     since = perf_counter()
                     channel.watch(self._readable)
-                    yield Sleep(LISTEN_SECONDS)
+                    yield LISTEN_SECONDS
                     channel.watch(None)
                     if perf_counter() - since >= LISTEN_SECONDS:
                         self._check_not_hung()
@@ -471,7 +470,7 @@ class Worker:
         """Execute a worker's request for an operation that only the node can perform, and send the response."""
         answer: tuple[bool, Any]
         if verb == "sleep":
-            yield Sleep(*arguments)
+            yield arguments[0]
             answer = True, None
         elif verb == "wait":
             method, *rest = arguments
@@ -491,7 +490,7 @@ class Worker:
                 if not is_blocked:
                     is_blocked = True
                     self._pool.set_blocked(self, True)
-                yield Sleep(value)
+                yield value
         except StopIteration as end:
             return True, end.value
         finally:
@@ -585,7 +584,7 @@ class Worker:
         SIGABRT (from C++ code) and SIGKILL (from the kernel) mean out of memory. Any other exit is an internal error.
         """
         while not self.process.has_exited():
-            yield Sleep(REAP_SECONDS)
+            yield REAP_SECONDS
         status = self.process.status
         if status in (-signal.SIGABRT, -signal.SIGKILL):
             raise ipc.out_of_memory()

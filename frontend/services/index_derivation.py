@@ -17,7 +17,6 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
 from frontend.sql.ddl.format_gate import uses_format
-from frontend.sql.executor.state import Sleep
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from journal.event import FIRST_TABLE, Write, WriteKind
 from storage.encoding import keys
@@ -47,7 +46,7 @@ BeginLarge = Callable[[int, int], "LargeTransaction | None"]
 
 def derive_index(
     view: StorageView, begin_large: BeginLarge, room_bytes: Callable[[], int], transaction: Transaction, first: Write
-) -> Generator[Sleep, None, bool]:
+) -> Generator[float, None, bool]:
     """Have all storage views derive the entries of a new index, and return whether they have.
 
     The caller must make COMMIT fail if the table has been written since the snapshot.
@@ -74,7 +73,7 @@ def derive_index(
     derivation = None
     try:
         while not task.done():
-            yield Sleep(POLL_SECONDS)
+            yield POLL_SECONDS
         derivation = task.result()
     finally:
         task.cancel()

@@ -131,7 +131,7 @@ class Waiting(Protocol):
     @property
     def is_running_here(self) -> bool: ...
 
-    def wait_for_answer(self, seconds: float) -> None: ...
+    def wait_for_wake(self, seconds: float, *, keeps_barrier: bool) -> None: ...
 
     def wake(self) -> None: ...
 
@@ -255,7 +255,7 @@ class RemoteLocks(LockTable):
             try:
                 while True:
                     next(steps)
-                    self._requester.tasks.wait_for_answer(1.0)
+                    self._requester.tasks.wait_for_wake(1.0, keeps_barrier=True)
             except StopIteration as end:
                 refused: list[Request] = end.value
                 return refused

@@ -170,10 +170,10 @@ class _MeteredStep(waiting.Job):
         super().__init__(step, done)
         self._meter = meter
 
-    def wait_for_read(self, pending: waiting.Pending) -> None:
+    def wait(self, pending: waiting.Pending) -> None:
         self._meter.stop()
         try:
-            super().wait_for_read(pending)
+            super().wait(pending)
         finally:
             self._meter.start(thread_time)
 

@@ -17,8 +17,6 @@ from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
 from frontend.session.commands.lock_table import has_writers
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl.table_parts.index_jobs import defer
-from frontend.sql.executor.state import Sleep
-from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
 from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
@@ -130,13 +128,13 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
         while not is_granted:
             waiter = row_locks.wait(LockConflict(oid, UPDATE), transaction, _nothing)
             try:
-                yield Sleep(min(lock_wait.pause(), QUEUED_SECONDS))
+                yield min(lock_wait.pause(), QUEUED_SECONDS)
             finally:
                 is_granted = waiter.is_granted
                 if not is_granted:
                     row_locks.cancel_wait(waiter)
             if not is_granted:
-                yield Sleep(min(lock_wait.pause(), pause))
+                yield min(lock_wait.pause(), pause)
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
     finally:
         lock_wait.end(is_granted=is_granted)
@@ -148,7 +146,7 @@ def _nothing() -> None:
 
 def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
     try:
-        yield from run_blocking(wait_for(client, lambda: job))
+        yield from wait_for(client, lambda: job)
     except SqlError as error:
         if error.sqlstate == "57014":
             client.services.index_builds.cancel(job.index)

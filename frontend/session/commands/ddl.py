@@ -15,7 +15,7 @@ from frontend.access.privileges import has_lost_privileges
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.modules import import_all
-from frontend.offload.tasks import TICK, Signal
+from frontend.offload.tasks import TICK, Signal, is_sleep
 from frontend.services.index_derivation import derive_index
 from frontend.session.commands.transactions import require_outside_block
 from frontend.settings.settings import split_identifiers
@@ -29,7 +29,7 @@ from frontend.sql.ddl.stored import definitions
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
-from frontend.sql.executor.state import ExecutionState, Sleep
+from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from storage.catalog.objects import Schema, Table
@@ -85,7 +85,7 @@ class SessionEnvironment:
         """Return a new execution state in the current transaction."""
         return self._client.runner.execution(())
 
-    def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
+    def derive_index(self, first: Write) -> Generator[float, None, bool]:
         """Try to have the storage views compute a new index's entries, and return whether they have."""
         services = self._client.services
         return derive_index(
@@ -108,7 +108,7 @@ class SessionEnvironment:
             planned = client.services.planner.plan_inner(client.context, query, self._arguments)
         planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
-        batches: Iterator[Batch | Sleep] = iter(planned.compiled.run(state))
+        batches: Iterator[Batch | float] = iter(planned.compiled.run(state))
         described = zip(planned.bound.plan.columns, planned.bound.columns, strict=True)
         return QueryRun(tuple([replace(column, collation=shown.collation) for column, shown in described]), batches)
 
@@ -271,7 +271,7 @@ def execute_ddl(
     try:
         while True:
             pause = next(steps)
-            yield pause if isinstance(pause, Sleep) else TICK
+            yield pause if is_sleep(pause) else TICK
     except StopIteration as end:
         tag: str = end.value
         return tag

@@ -30,7 +30,6 @@ from frontend.sql.binder.procedures import procedure_columns
 from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
-from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
@@ -270,7 +269,7 @@ def _discard(client: Client, node: ast.Discard, arguments: Arguments) -> Steps:
         identity.set_session_role(client.context, None, local=False)
         client.settings.reset_all()
         client.inbox.change("", listens=False)
-        yield from run_blocking(client.locks.unlock_all())
+        yield from client.locks.unlock_all()
         client.statements.by_name.clear()
         client.context.sequences.discard()
         _drop_temporary(client)

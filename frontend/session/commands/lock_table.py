@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
-from frontend.sql.executor.values import run_blocking
 from frontend.sql.plan.required_privileges import has_option
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.transaction.lock_requests import record_table_lock
@@ -110,7 +109,7 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
         yield from client.runner.execute(lambda: _keep_writers_off(client, tables))
     for table in tables:
         taking = client.locks.take((CLASS_OID, table.oid, 0), is_shared=False, in_transaction=True, waits=waits)
-        if not (yield from run_blocking(taking)):
+        if not (yield from taking):
             raise _not_available(table)
     # Advance the snapshot, so that this transaction sees what the previous lock holder committed.
     if is_first:

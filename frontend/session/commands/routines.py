@@ -587,12 +587,12 @@ class SessionRoutines:
     def _wait(self, signal: Signal) -> None:
         if self.tasks.is_attempting or not self.tasks.is_running_here:
             raise MustRetry
-        self.tasks.obey(signal)
+        self.tasks.wait(signal)
 
     def send(self, notice: SqlError) -> None:
         self.context.send(notice)
         while self._client.connection.write_paused and self.tasks.is_running_here:
-            self.tasks.obey(WRITABLE)
+            self.tasks.wait(WRITABLE)
 
     # ── exception handlers ────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -21,7 +21,6 @@ from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.session.state.walsender import WalSender
-from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
 from frontend.stream import replication_commands
 from frontend.stream.cursors import format_lsn
@@ -86,7 +85,7 @@ class ReplicationSession(Session):
         self.current_sql = sql
         self.state_changed_us = postgres_now()
         self.tasks.deadline = 0.0  # statement_timeout applies only to SQL
-        self.tasks.start(run_blocking(self._run(sql)))
+        self.tasks.start(self._run(sql))
 
     def _only_shows(self, sql: str) -> bool:
         if len(sql) > TEXT_HERE_MAX:  # The parser would block the node.

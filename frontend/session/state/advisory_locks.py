@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import AdvisoryKey, LockRow, Steps
+from frontend.offload.tasks import Wakeup
 from frontend.services.locks.advisory_locks import AdvisoryLockRequest, LockKey
 from frontend.transaction.lock_requests import confirm_locks
 
@@ -135,28 +136,19 @@ class SessionLocks:
 
     def _wait_until_granted(self, ticket: AdvisoryLockRequest) -> Steps[None]:
         """Wait until no conflicting ticket precedes `ticket` in the queue."""
-        locks, tasks = self._locks, self._tasks
+        locks = self._locks
         if not locks.queues().blockers(ticket):
             return
         lock_wait = self._lock_wait
-        is_waiting = is_granted = False
-
-        def called() -> None:
-            if is_waiting:
-                tasks.wake()
-
-        ticket.on_granted = partial(self._session.connection.loop.call_soon, called)
+        wakeup, is_granted = Wakeup(self._tasks), False
+        ticket.on_granted = partial(self._session.connection.loop.call_soon, wakeup)
         self._row_locks.waits_count += 1
         lock_wait.begin("advisory" if ticket.key.objsubid else "relation")
         try:
             while locks.queues().blockers(ticket):
-                pause_seconds = min(lock_wait.pause(), POLL_SECONDS)
-                is_waiting = True
-                yield pause_seconds
-                is_waiting = False
+                yield from wakeup.sleep(min(lock_wait.pause(), POLL_SECONDS))
             is_granted = True
         finally:
-            is_waiting = False
             lock_wait.end(is_granted=is_granted)
 
     def _check_deadlock(self, ticket: AdvisoryLockRequest) -> None:

@@ -35,7 +35,7 @@ from frontend.evaluation.large_values import SMALL_BYTES_MAX
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.session.state.clock import POSTGRES_EPOCH_US, postgres_now
 from frontend.sql.dsql.checks import check_syntax
-from frontend.sql.executor.state import ExecutionState, Sleep
+from frontend.sql.executor.state import ExecutionState
 from frontend.sql.functions.dates.datetime_arithmetic import timestamptz_plus_interval
 from frontend.sql.parser import ast
 from frontend.sql.plan.walk import SUBQUERIES, walk
@@ -92,7 +92,7 @@ def begin(
                 context.services.backend.reads.barrier(lambda _: None)  # its reply advances the closed timestamp
             if waited >= WAIT_SECONDS_MAX:
                 raise SqlError("55000", "transactions may still commit at or before the AS OF timestamp")
-            yield Sleep(_WAIT_SECONDS)
+            yield _WAIT_SECONDS
             waited += _WAIT_SECONDS
     enter(context, _snapshot(context, clause, wanted))
 
@@ -183,7 +183,7 @@ def _wait_for_position(context: SessionContext, position: int) -> Generator[Sign
         answers: list[SqlError | None] = []
         reads.barrier(answers.append)
         while not answers:
-            yield Sleep(_WAIT_SECONDS)
+            yield _WAIT_SECONDS
 
 
 def _require_position(context: SessionContext, clause: ast.AsOf, position: int) -> None:

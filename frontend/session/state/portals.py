@@ -165,7 +165,7 @@ class Portal:
                 batch.clear()  # otherwise the plan would keep the rows alive until it resumes
             yield TICK
         else:
-            yield batch  # a Sleep
+            yield batch  # seconds to sleep
 
     def track_memory(self, rows: Rows) -> bool:
         """Add `rows` to the portal's memory usage, and return whether it must spill to disk.

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
-from frontend.sql.executor.state import Sleep
 from frontend.transaction.lock_requests import blocking_lock_for, confirm_locks, release_unneeded
 from frontend.transaction.locks import UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
 from storage.catalog.objects import is_temporary
@@ -206,7 +205,7 @@ class StatementRetry:
                     raise SqlError("40P01", "deadlock detected")
                 seconds = lock_wait.pause()  # logging the wait may suspend the task, and consume the wake-up
                 if not (waiter.is_granted or waiter.is_deadlocked):
-                    yield Sleep(seconds)
+                    yield seconds
         finally:
             lock_wait.end(is_granted=waiter.is_granted)
             if not waiter.is_granted:

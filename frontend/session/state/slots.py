@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import Steps
+from frontend.offload.tasks import Wakeup
 from frontend.stream.output_options import PLUGIN
 from frontend.stream.slots import ConsistentPoint, Done, Slot, other_timeline, point_now
 from journal.event import Verdict
@@ -88,24 +89,20 @@ class SessionSlots:
             undo: Called if the operation commits after the statement was canceled or the client disconnected.
         """
         results: list[SqlError | Verdict] = []
-        tasks = self._tasks
-        is_waiting = is_gone = False
+        wakeup, is_gone = Wakeup(self._tasks), False
 
         def done(result: SqlError | Verdict) -> None:
             results.append(result)
-            if is_waiting:
-                tasks.wake()
-            elif is_gone and undo is not None and not isinstance(result, SqlError):
+            wakeup()
+            if is_gone and undo is not None and not isinstance(result, SqlError):
                 undo()
 
         begin(done)
         try:
             while not results:
-                is_waiting = True
-                yield POLL_SECONDS
-                is_waiting = False
+                yield from wakeup.sleep(POLL_SECONDS)
         finally:
-            is_waiting, is_gone = False, not results
+            is_gone = not results
         if isinstance(results[0], SqlError):
             raise results[0]
 

@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Protocol
 
-from frontend.sql.executor.state import Sleep
-
 if TYPE_CHECKING:
     from frontend.offload.tasks import Signal
     from frontend.services.node_state import Services
@@ -56,7 +54,7 @@ class Throttle:
         try:
             while (seconds := self._services.usage.delay_seconds(self._meter)) and not self._delays_others():
                 self.is_waiting = True
-                yield Sleep(min(seconds, CHECK_SECONDS))
+                yield min(seconds, CHECK_SECONDS)
         finally:
             self.is_waiting = False
 

@@ -6,13 +6,14 @@ the session in the node, because they affect shared state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from frontend.access.memberships import is_superuser
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import Steps
+from frontend.offload.tasks import until_done
 from frontend.session.state.slots import POLL_SECONDS
 from frontend.sql.executor.state import ELEMENT_BYTES, check_memory_limit, size_of
 from frontend.stream import pgoutput
@@ -78,22 +79,6 @@ class SlotFunctions:
     @property
     def _slots(self) -> Slots:
         return self._client.services.slots
-
-    def _awaited(self, work: Coroutine[Any, Any, Result]) -> Steps[Result]:
-        """Run a coroutine from a statement's generator, and return its result."""
-        tasks = self._client.tasks
-        is_waiting = False
-        task = self._client.connection.loop.create_task(work)
-        task.add_done_callback(lambda _: tasks.wake() if is_waiting else None)
-        try:
-            while not task.done():
-                is_waiting = True
-                yield POLL_SECONDS
-                is_waiting = False
-        finally:
-            is_waiting = False
-            task.cancel()
-        return task.result()
 
     def _usable(self, name: str) -> Slot:
         """Return the slot. Raise 42704 if it does not exist, 55000 if it is lost, or 55006 if it is in use."""
@@ -169,8 +154,10 @@ class SlotFunctions:
         end = yield from self._session.end()
         self._client.limits.refresh()
         self._client.context.audit("stream", slot=name)
+        reading = self._client.connection.loop.create_task(self._read(slot, end, upto_lsn, count_max or 0, output))
+        yield from until_done(self._client.tasks, reading)
         try:
-            rows, reached = yield from self._awaited(self._read(slot, end, upto_lsn, count_max or 0, output))
+            rows, reached = reading.result()
         except (IndexError, HistoryRemoved) as error:
             raise removed(slot.confirmed_lsn, f"{error}.") from None
         if consumes and reached > slot.confirmed_lsn:

@@ -435,7 +435,7 @@ class Expressions:
             if expression.strict
             else build([argument.code for argument in arguments])
         )
-        return Binding(f"(yield from {self.module.bind(values.run_blocking, 'run_blocking')}({steps}))", True)
+        return Binding(f"(yield from ({steps}) or ())", True)  # A strict function of NULL has no generator.
 
     # ── conversions ────────────────────────────────────────────────────────────────────────────────────────────────
 

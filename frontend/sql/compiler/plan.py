@@ -1,7 +1,7 @@
 """Compiles a physical plan into a Python function; the entry point is `compile_plan`.
 
     inline plan   `run_inline(state)` returns all rows; for access by full key, small VALUES, and no FROM
-    other plans   `run(state)` generates batches; an empty batch is a yield point, a `Sleep` requests a pause
+    other plans   `run(state)` generates batches; an empty batch is a yield point, a number is seconds to sleep
 
 Compiled plans are immutable and can be run by any number of sessions concurrently, because all mutable state of an
 execution is in its `ExecutionState`. Generating and compiling a point query takes about 0.3 ms, once per cached plan.
@@ -53,8 +53,8 @@ class CompiledPlan:
     Attributes:
         inline: Whether the plan does a small, fixed amount of work. If so, call `run_inline`; otherwise call `run`.
         run_inline: Takes the state and returns all result rows.
-        run: Takes the state and yields batches of rows. It yields an empty batch to let other sessions run, and a
-            `Sleep` to request a pause.
+        run: Takes the state and yields batches of rows. It yields an empty batch to let other sessions run, and
+            seconds to request a pause.
         columns: The result columns.
         source: The generated Python source, for inspection.
         statement: The physical plan, for EXPLAIN.

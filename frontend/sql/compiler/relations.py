@@ -17,7 +17,7 @@ from frontend.errors import unsupported
 from frontend.evaluation import costs
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
-from frontend.sql.executor import operators, spilling, values
+from frontend.sql.executor import operators, spilling
 from frontend.sql.executor.cte_rows import CteRows
 from frontend.sql.functions.record_columns import checked_record
 from frontend.sql.plan import logical, walk
@@ -241,7 +241,6 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
 
     Any other expression gives one row, as does a function that returns a single record.
     """
-    module = pipe.module
     if not isinstance(call, logical.SetReturningCall):
         return f"({pipe.code(call, scope)},)"
     if is_routine(call.proc_oid):
@@ -267,11 +266,7 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
 
     def written(codes: Sequence[str]) -> str:
         source = build(codes)
-        return (
-            f"(yield from {module.bind(values.run_blocking, 'run_blocking')}({source}))"
-            if implementation.blocking
-            else source
-        )
+        return f"(yield from ({source}) or ())" if implementation.blocking else source
 
     if not call.strict:
         rows = written([argument.code for argument in arguments])

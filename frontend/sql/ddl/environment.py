@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
 
-from frontend.sql.executor.state import ExecutionState, Sleep
+from frontend.sql.executor.state import ExecutionState
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from storage.mvcc.index_jobs import Job
 
 Batch = list[tuple[Any, ...]]
-Steps = Generator[Batch | Sleep, None, str]
-"""A running DDL statement. It yields an empty batch or a `Sleep`, and returns the command tag."""
+Steps = Generator[Batch | float, None, str]
+"""A running DDL statement. It yields an empty batch or seconds to sleep, and returns the command tag."""
 
-Work = Generator[Batch | Sleep, None, None]
+Work = Generator[Batch | float, None, None]
 """A potentially long part of a DDL statement. It yields periodically so that other sessions can run."""
 
 Parameters = ParamSpec("Parameters")
@@ -72,7 +72,7 @@ class QueryRun(NamedTuple):
     """
 
     columns: Sequence[logical.Column]
-    batches: Iterator[Batch | Sleep]
+    batches: Iterator[Batch | float]
 
 
 class DdlEnvironment(Protocol):
@@ -106,7 +106,7 @@ class DdlEnvironment(Protocol):
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction, for firing triggers."""
 
-    def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
+    def derive_index(self, first: Write) -> Generator[float, None, bool]:
         """Try to have the storage views compute a new index's entries, and return whether they have.
 
         Args:

@@ -53,7 +53,7 @@ class CteRows:
     def complete(self, state: ExecutionState) -> Iterator[Any]:
         """Run the WITH query to completion and cache its rows, without passing them to the caller.
 
-        Yields empty batches, so that other sessions can run, and the query's requests to the session, such as `Sleep`.
+        Yields empty batches, so that other sessions can run, and the query's requests to the session, such as a sleep.
         """
         while self._function is not None:
             batch = yield from self._advance(state)
@@ -62,7 +62,7 @@ class CteRows:
     def batches(self, state: ExecutionState) -> Iterator[Any]:
         """Yield all rows of the WITH query in lists, computing those that are not cached yet.
 
-        An item that is not a list is a request to the session, such as `Sleep`, which the caller must pass on.
+        An item that is not a list is a request to the session, such as a sleep, which the caller must pass on.
         """
         place = 0
         while True:

@@ -2,7 +2,7 @@
 
     session ──creates──▶ ExecutionState ──▶ CompiledPlan.run(state) ──yields──▶ [row, …]   rows for the client
                                                                                 []         no rows yet
-                                                                                Sleep(s)   wait, then continue
+                                                                                seconds    wait, then continue
 
 The generator yields after about every millisecond of work, whatever it is doing. At each yield, the session checks for
 cancel requests and timeouts, and lets other sessions run.
@@ -33,15 +33,6 @@ HELD_BYTES_MAX = 512 << 20
 """Limit on an operator's data that cannot spill to disk. Exceeding it raises 53200."""
 
 ELEMENT_BYTES = 64  # Overhead per element: a dict or list slot, plus allocator overhead.
-
-
-class Sleep:
-    """Yielded instead of a batch to make the session wait for `seconds`, without blocking other sessions."""
-
-    __slots__ = ("seconds",)
-
-    def __init__(self, seconds: float) -> None:
-        self.seconds = seconds
 
 
 Batch = list[tuple[Any, ...]]

@@ -4,12 +4,11 @@ calls.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.sql.executor.state import Sleep
 
 Key = Callable[[Any], Any] | None
 OMITTED = object()
@@ -206,20 +205,3 @@ def _slice(array: Any, subscripts: tuple[tuple[Any, Any], ...], base: int) -> An
 def more_than_one_row() -> SqlError:
     """Build the 21000 error for a scalar subquery that returns more than one row."""
     return SqlError("21000", "more than one row returned by a subquery used as an expression")
-
-
-def run_blocking(steps: Generator[float, None, Any] | None) -> Generator[Any, None, Any]:
-    """Run an SQL function that can wait, such as pg_sleep, and return its result. Call with `yield from`.
-
-    `steps` is the function's generator. Each wait time that it yields, in seconds, is passed on to the session as a
-    `Sleep`. If a strict function had a NULL argument, `steps` is None and so is the result.
-    """
-    if steps is None:
-        return None
-    try:
-        while True:
-            yield Sleep(next(steps))
-    except StopIteration as end:
-        return end.value
-    finally:
-        steps.close()

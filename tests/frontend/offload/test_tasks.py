@@ -16,10 +16,9 @@ import uvloop
 from greenlet import getcurrent
 
 from frontend.errors import SqlError
-from frontend.offload import tasks
 from frontend.offload.tasks import COPY_WAIT, PARK, SLICE_SECONDS, TICK, WRITABLE, Signal, TaskRunner
-from frontend.sql.executor.state import Sleep
 from journal.errors import NodeFatal
+from storage import waiting
 
 Steps = Generator[Signal, None, None]
 
@@ -27,6 +26,7 @@ Steps = Generator[Signal, None, None]
 class FakeConnection:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
+        self.fresh_until = 0.0
         self.told: list[object] = []
 
     def suspend(self) -> None:
@@ -113,7 +113,7 @@ def test_long_work_continues_in_time_slices(bench: Bench) -> None:
 
 def test_a_later_error_is_passed_to_resume(bench: Bench) -> None:
     def fail() -> Steps:
-        yield Sleep(0.002)
+        yield 0.002
         raise SqlError("22012", "division by zero")
 
     bench.runner.start(fail())
@@ -144,7 +144,7 @@ def test_node_fatal_errors_are_not_swallowed(bench: Bench) -> None:
         bench.runner.start(fail())
 
 
-@pytest.mark.parametrize("wait", [lambda: Sleep(60), lambda: PARK, lambda: WRITABLE], ids=["sleep", "park", "writable"])
+@pytest.mark.parametrize("wait", [lambda: 60, lambda: PARK, lambda: WRITABLE], ids=["sleep", "park", "writable"])
 def test_cancel_while_waiting(bench: Bench, wait: Callable[[], Signal]) -> None:
     cleaned: list[str] = []
 
@@ -204,7 +204,7 @@ def test_a_proposed_commit_is_not_interrupted(bench: Bench) -> None:
 def test_deadline(bench: Bench, kind: str) -> None:
     def sleep() -> Steps:
         while True:
-            yield Sleep(60 if kind == "sleep" else 0)
+            yield 60 if kind == "sleep" else 0
 
     bench.runner.deadline = time.perf_counter() + 0.2
     bench.runner.start(work([], 60) if kind == "work" else sleep())
@@ -217,7 +217,7 @@ def test_a_sleep_that_ends_before_the_deadline(bench: Bench, seconds: float) -> 
     done: list[Any] = []
 
     def sleep() -> Steps:
-        yield Sleep(seconds)
+        yield seconds
         done.append("woke")
 
     bench.runner.deadline = time.perf_counter() + 60
@@ -242,9 +242,9 @@ def test_wake_ends_a_sleep_once(bench: Bench) -> None:
     done: list[Any] = []
 
     def steps() -> Steps:
-        yield Sleep(0.005)
+        yield 0.005
         done.append("first")
-        yield Sleep(60)
+        yield 60
         done.append("second")
 
     bench.runner.start(steps())
@@ -301,7 +301,7 @@ def test_abandoned_tasks_clean_up(bench: Bench) -> None:
 
     def steps() -> Steps:
         try:
-            yield Sleep(0.001)
+            yield 0.001
         finally:
             cleaned.append("cleaned")
 
@@ -426,7 +426,7 @@ def test_a_task_does_not_displace_the_event_loop_stack(bench: Bench) -> None:
 
     runner = bench.runner
     woken = asyncio.Event()
-    tasks._stacks.idle.clear()
+    waiting._idle.stacks.clear()
     uvloop.run(main())
     runner.abandon()
     assert saved == [0, 0]

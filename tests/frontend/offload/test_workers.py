@@ -33,7 +33,6 @@ from frontend.offload import offloadable
 from frontend.offload import worker_pool as offload_copies
 from frontend.offload.tasks import TICK
 from frontend.offload.worker_pool import WorkerPool
-from frontend.sql.executor.state import Sleep
 from storage.fork_pin import ForkPin
 from tests.server import Server
 from tests.soak import soak
@@ -548,7 +547,7 @@ def test_work_is_not_offloaded_while_it_waits(monkeypatch: pytest.MonkeyPatch) -
     session.workers.always = session.block.transaction.stays_in_node = False
     session.block.transaction.buffer.writes = {}
     session.workers.fork.return_value.follow.return_value = iter(["from the copy"])
-    signals = [Sleep(1.0), Sleep(1.0), TICK, TICK]
+    signals = [1.0, 1.0, TICK, TICK]
     assert list(offloadable.run_offloadable(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]
 
 

@@ -36,7 +36,7 @@ from frontend.sql.compiler.plan import compile_plan
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.sql.ddl.environment import QueryRun
 from frontend.sql.ddl.sequence_allocator import SequenceAllocator
-from frontend.sql.executor.state import ExecutionState, Sleep
+from frontend.sql.executor.state import ExecutionState
 from frontend.sql.functions import load
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
@@ -171,7 +171,7 @@ class TestSession:
     def has_deferred_checks(self, table: int) -> bool:
         return False
 
-    def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
+    def derive_index(self, first: Write) -> Generator[float, None, bool]:
         yield from ()
         return False  # as on a node that has no journal to send steps to
 

@@ -18,7 +18,7 @@ from frontend.errors import SqlError
 from frontend.sql.compiler import codegen
 from frontend.sql.compiler.foreign_keys import CHUNK, check_deferred
 from frontend.sql.compiler.row_writer import row_writer
-from frontend.sql.executor.state import ExecutionState, Sleep
+from frontend.sql.executor.state import ExecutionState
 from frontend.transaction.write_buffer import (
     DELETE,
     ENTRY_DELETE,
@@ -141,7 +141,7 @@ def test_pg_sleep_is_yielded_to_the_session(engine: Engine) -> None:
     engine.begin()
     batches = list(engine.compile("select pg_sleep(0.25)").run(engine.state()))
     engine.rollback()
-    assert [item.seconds for item in batches if isinstance(item, Sleep)] == [0.25]
+    assert [item for item in batches if not isinstance(item, list)] == [0.25]
     assert sum(len(item) for item in batches if isinstance(item, list)) == 1
 
 

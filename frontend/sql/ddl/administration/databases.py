@@ -26,7 +26,6 @@ from frontend.sql.ddl.arguments.setting_values import changed_settings
 from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.ddl.environment import Work, as_generator, executes
 from frontend.sql.ddl.kinds import ObjectKind, implements
-from frontend.sql.executor.state import Sleep
 from frontend.sql.functions.system.signals import pg_terminate_backend
 from frontend.sql.parser import ast
 from frontend.types.encodings import find_encoding
@@ -181,7 +180,7 @@ def _users(environment: DdlEnvironment, database: Database) -> tuple[list[int], 
 
 def _wait_until_unused(
     environment: DdlEnvironment, database: Database, message: str, *, force: bool = False
-) -> Generator[Sleep, None, None]:
+) -> Generator[float, None, None]:
     """Wait briefly for other sessions to leave the database. Raise 55006 with `message` if any remain.
 
     Args:
@@ -191,7 +190,7 @@ def _wait_until_unused(
         sessions, nodes = _users(environment, database)
         if not sessions and (force or not nodes):
             return
-        yield Sleep(pause_seconds)
+        yield pause_seconds
     count = len(sessions)
     if count:
         detail = (
@@ -231,8 +230,7 @@ def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
     _require_no_consumers(environment, database)
     if node.force:
         for process_id in _users(environment, database)[0]:
-            for pause in pg_terminate_backend(context, process_id, 0):
-                yield Sleep(pause)
+            yield from pg_terminate_backend(context, process_id, 0)
     message = f'database "{database.name}" is being accessed by other users'
     yield from _wait_until_unused(environment, database, message, force=node.force)
     inside = environment.catalogs.by_database[database.oid]

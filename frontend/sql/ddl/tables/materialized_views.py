@@ -25,7 +25,6 @@ from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.table_rewrite import RowSink, as_owner, while_rewriting
 from frontend.sql.ddl.tables.tables import query_columns
-from frontend.sql.executor.state import Sleep
 from frontend.sql.parser import ast
 from storage.catalog.objects import MaterializedView, Table, is_temporary
 
@@ -118,7 +117,7 @@ def _check_concurrently(environment: DdlEnvironment, view: MaterializedView, *, 
 
 def _fill(
     environment: DdlEnvironment, view: MaterializedView, *, concurrently: bool = False
-) -> Generator[Batch | Sleep, None, int]:
+) -> Generator[Batch | float, None, int]:
     """Run the view's query, store the resulting rows, and return their number."""
     run = environment.run_query(stored_tree(environment.draft.catalog, view.query, parse_query), stored=True)
     if [column.type for column in run.columns] != [column.type for column in view.columns]:
@@ -126,7 +125,7 @@ def _fill(
         raise SqlError("42804", message, hint="Drop the materialized view and create it again.")
     with RowSink(environment, view) as sink:
         for batch in run.batches:
-            if isinstance(batch, Sleep):
+            if not isinstance(batch, list):
                 yield batch
                 continue
             for row in batch:

@@ -32,7 +32,6 @@ from frontend.sql.ddl.table_parts.columns import (
 from frontend.sql.ddl.table_parts.sequences import owned_sequence
 from frontend.sql.ddl.table_parts.table_rewrite import RowSink
 from frontend.sql.ddl.tables import partitions
-from frontend.sql.executor.state import Sleep
 from frontend.sql.parser import ast
 from frontend.types import oids
 from frontend.types.collations import with_version
@@ -382,7 +381,7 @@ def _create_table_as(environment: DdlEnvironment, table: Table, node: ast.Create
         return "CREATE TABLE AS"
     with RowSink(environment, table) as sink:
         for batch in run.batches:
-            if isinstance(batch, Sleep):
+            if not isinstance(batch, list):
                 yield batch
                 continue
             sink.insert_many(list(batch))
