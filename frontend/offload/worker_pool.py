@@ -29,6 +29,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
@@ -473,8 +474,8 @@ class Worker:
             yield arguments[0]
             answer = True, None
         elif verb == "wait":
-            method, *rest = arguments
-            answer = yield from self._sleeping(getattr(self._session.context.system, method)(*rest))
+            method, rest, named = arguments
+            answer = yield from self._sleeping(attrgetter(method)(self._session.context.system)(*rest, **named))
         else:
             answer = _answer_of(partial(getattr(self, f"_do_{verb}"), *arguments))
         self.process.channel.send(answer, ipc.ANSWER)
@@ -512,12 +513,6 @@ class Worker:
 
     def _do_range_map(self) -> RangeMap:
         return cast("RemoteStore", self._session.view.store).router.range_map
-
-    def _do_locks(self) -> list[object]:
-        return list(self._session.context.system.locks())
-
-    def _do_blocking(self, process_id: int) -> list[int]:
-        return self._session.context.system.blocking(process_id)
 
     def _do_end_retries(self) -> None:
         """Record that the client is about to receive rows, so the statement can no longer be retried."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
-from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.system_information import (
@@ -36,6 +36,7 @@ from frontend.session.state.client import clients_of
 from frontend.session.system import pg_locks, webhook_functions
 from frontend.session.system.activity import RegionActivity, session_row
 from frontend.session.system.hba_views import mapping_rows, rule_rows
+from frontend.session.system.node_calls import runs_in_node, waits_in_node
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
@@ -75,22 +76,6 @@ STATUS_SECONDS_MAX = 30.0
 """Timeout of a status lookup. It exceeds the time allowed for a strong read, a commit and the search."""
 
 
-Result = TypeVar("Result")
-Arguments = ParamSpec("Arguments")
-
-
-def _in_node(
-    method: Callable[Concatenate[SessionInformation, Arguments], Steps[Result]],
-) -> Callable[Concatenate[SessionInformation, Arguments], Steps[Result]]:
-    """Decorate a method so that the statement is not forked while it waits (`TaskRunner.in_node`)."""
-
-    @wraps(method)
-    def steps(self: SessionInformation, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
-        return self._client.tasks.in_node(method(self, *arguments, **named))
-
-    return steps
-
-
 class SessionInformation:
     """Supplies one session's data for the system views and administrative SQL functions.
 
@@ -103,22 +88,22 @@ class SessionInformation:
         self._client = client
         self._activity = RegionActivity(client)
 
-    @_in_node
-    def transaction_status(self, txid: int) -> Generator[float, None, str]:
+    def transaction_status(self, txid: int) -> Steps[str]:
         """Return a transaction's status: "committed", "aborted", "in progress" or "unknown".
 
         A transaction that is open on this node and has not been proposed is in progress. For any other, including one
         whose COMMIT is pending on this node, the lookup itself forces a final outcome.
         """
-        services = self._client.services
         if txid <= 0:
             return "unknown"  # not a valid transaction ID
         own = self._client.block.transaction
         if own is not None and own.assigned_id == txid:
             return "in progress"  # checked first, because the node does not know an ID that a forked worker assigned
-        if (worker_side := self._client.replies.worker_side) is not None:
-            answer: str = worker_side.ask("wait", "transaction_status", txid)
-            return answer
+        return (yield from self._resolve(txid))
+
+    @waits_in_node
+    def _resolve(self, txid: int) -> Steps[str]:
+        services = self._client.services
         for session in services.sessions.open:
             transaction = session.block.transaction
             if transaction is not None and transaction.assigned_id == txid and not transaction.proposed:
@@ -133,11 +118,9 @@ class SessionInformation:
             waited += STATUS_WAIT_SECONDS
         return answers[0]
 
+    @runs_in_node
     def control(self) -> JournalControlData:
         """Return the system identifier and the latest LSN, commit time and timeline of this node's journal."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            control: JournalControlData = worker_side.ask("system", "control")
-            return control
         log = self._written_log()
         return JournalControlData(
             self._client.services.options.system_identifier,
@@ -146,18 +129,14 @@ class SessionInformation:
             log.timelines.number,
         )
 
+    @runs_in_node
     def oldest_position(self) -> int:
         """Return the position of the oldest event that this node's journal retains."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            position: int = worker_side.ask("system", "oldest_position")
-            return position
         return self._current_log().first_position
 
+    @runs_in_node
     def oldest_readable_time(self) -> int | None:
         """Return the time of the first commit or the storage view's horizon, whichever is later."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            oldest: int | None = worker_side.ask("system", "oldest_readable_time")
-            return oldest
         services = self._client.services
         if not services.view.frontier.position:
             return None
@@ -200,31 +179,25 @@ class SessionInformation:
             list(self._client.services.committer.conflicts.latest), self._client.context, self.author_of
         )
 
-    def author_of(self, txid: int, after: int, through: int) -> Generator[float, None, Provenance | None]:
+    @waits_in_node
+    def author_of(self, txid: int, after: int, through: int) -> Steps[Provenance | None]:
         """Return the provenance of a transaction committed between two commit timestamps, or None."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            author: Provenance | None = worker_side.ask("wait", "author_of", txid, after, through)
-            return author
         return (yield from author_of(self._written_log(), txid, (after, through)))
 
+    @runs_in_node
     def journal_span(self, wanted: JournalRange, snapshot: int) -> tuple[int, int]:
         """Return the first and last journal position that can match `wanted` and is visible at `snapshot`."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            span: tuple[int, int] = worker_side.ask("system", "journal_span", wanted, snapshot)
-            return span
         times = wanted.times[0], min(wanted.times[1], snapshot)
         first, last = positions_between(self._written_log(), wanted.lsns, times)
         return max(first, wanted.positions[0]), min(last, wanted.positions[1])
 
+    @runs_in_node
     def journal_records(self, position: int, place: RecordBoundary | None) -> list[LocatedRecord]:
         """Return a batch of event log records, from the file location `place` or, if None, from journal `position`.
 
         A forked worker asks the node to read them, because the log keeps changing in the node, and the worker's copy
         may have been mid-update at the fork.
         """
-        if (worker_side := self._client.replies.worker_side) is not None:
-            records: list[LocatedRecord] = worker_side.ask("system", "journal_records", position, place)
-            return records
         return some_records(self._written_log(), position, place)
 
     def _written_log(self) -> ReadableLog:
@@ -241,25 +214,23 @@ class SessionInformation:
             log.find("position", log.position + 1)
         return log
 
-    @_in_node
-    def ask_columns(self, request: Any) -> Generator[float, None, Any]:
+    def ask_columns(self, request: Any) -> Steps[Any]:
         """Return the answer of the node's `ColumnStore` to a request."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            answer = worker_side.ask("wait", "ask_columns", request)
+        answer = yield from self._ask_columns(request)
+        if self._client.replies.worker_side is not None:
             self._client.meter.seconds += answer.cpu_seconds  # for EXPLAIN; the node has charged its own meter
-            return answer
+        return answer
+
+    @waits_in_node
+    def _ask_columns(self, request: Any) -> Steps[Any]:
         return (yield from self._client.services.columns.serve(request, self._client.tasks))
 
-    @_in_node
-    def end_lsn(self) -> Generator[float, None, int]:
+    @waits_in_node
+    def end_lsn(self) -> Steps[int]:
         """Return the LSN of the end of this node's journal."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            lsn: int = worker_side.ask("wait", "end_lsn")
-            return lsn
         return (yield from self._client.slots.end())
 
-    @_in_node
-    def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
+    def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Steps[int]:
         """Write a logical decoding message (pg_logical_emit_message), and return the journal's end LSN.
 
         Raises:
@@ -281,9 +252,11 @@ class SessionInformation:
                 )
             emit_message(client.block.current(), self._message(prefix, content))
         elif (worker_side := client.replies.worker_side) is not None:
-            worker_side.ask("wait", "emit_message", False, prefix, content)
+            worker_side.ask("wait", "emit_message", (False, prefix, content), {})
         else:
-            yield from client.slots.wait_for_verdict(partial(self._commit_message, prefix, content))
+            yield from client.tasks.in_node(
+                client.slots.wait_for_verdict(partial(self._commit_message, prefix, content))
+            )
         return (yield from self.end_lsn())
 
     def _message(self, prefix: str, content: bytes) -> StoredMessage:
@@ -346,46 +319,32 @@ class SessionInformation:
             *services.view.sizes.row_writes_in(catalog),
         )
 
+    @runs_in_node
     def locks(self) -> list[LockRow]:
         """Return the rows of pg_locks: all granted and awaited locks."""
-        worker_side = self._client.replies.worker_side
-        found: list[LockRow] = pg_locks.lock_rows(self._client) if worker_side is None else worker_side.ask("locks")
-        return found
+        return pg_locks.lock_rows(self._client)
 
+    @runs_in_node
     def blocking(self, process_id: int) -> list[int]:
         """Return the process IDs of the sessions that block the given one (pg_blocking_pids)."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            found: list[int] = worker_side.ask("blocking", process_id)
-            return found
         return pg_locks.blocking(self._client, process_id)
 
-    @_in_node
-    def take_lock(
-        self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool
-    ) -> Generator[float, None, bool]:
+    @waits_in_node
+    def take_lock(self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool) -> Steps[bool]:
         """Acquire an advisory lock. Return False if `waits` is false and the lock is not available."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            answer: bool = worker_side.ask("wait", "take_lock", key, is_shared, in_transaction, waits)
-            return answer
         return (
             yield from self._client.locks.take(key, is_shared=is_shared, in_transaction=in_transaction, waits=waits)
         )
 
-    @_in_node
-    def release_advisory_lock(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
+    @waits_in_node
+    def release_advisory_lock(self, key: AdvisoryKey, is_shared: bool) -> Steps[bool]:
         """Release one session-level acquisition of an advisory lock. Return False if there is none."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            answer: bool = worker_side.ask("wait", "release_advisory_lock", key, is_shared)
-            return answer
         return (yield from self._client.locks.unlock(key, is_shared=is_shared))
 
-    @_in_node
-    def release_advisory_locks(self) -> Generator[float, None, None]:
+    @waits_in_node
+    def release_advisory_locks(self) -> Steps[None]:
         """Release all session-level advisory locks."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            worker_side.ask("wait", "release_advisory_locks")
-        else:
-            yield from self._client.locks.unlock_all()
+        yield from self._client.locks.unlock_all()
 
     def settings(self) -> Iterator[SettingRow]:
         """Yield the pg_settings rows that the role may see, ordered by name."""
@@ -449,12 +408,9 @@ class SessionInformation:
                 job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS, bool(job.constraint),
             )  # fmt: skip
 
-    @_in_node
-    def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
+    @waits_in_node
+    def wait_for_job(self, job_id: str) -> Steps[None]:
         """Wait for a job to end, as CREATE INDEX CONCURRENTLY does. Raise its error, if any."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            worker_side.ask("wait", "wait_for_job", job_id)
-            return
         jobs = self._client.services.index_builds.jobs
         yield from concurrent_index.wait_for(
             self._client, lambda: next((job for job, _ in jobs() if job.job_id == job_id), None)
@@ -462,9 +418,6 @@ class SessionInformation:
 
     def ranges(self) -> Overview:
         """Return the key ranges and the storage nodes. Raise 57P03 if no journal member answers."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            answer: Overview = worker_side.ask("wait", "fetch_ranges")
-            return answer
         with closing(self.fetch_ranges()) as steps:
             try:
                 while True:
@@ -472,8 +425,8 @@ class SessionInformation:
             except StopIteration as end:
                 return cast("Overview", end.value)
 
-    @_in_node
-    def fetch_ranges(self) -> Generator[float, None, Overview]:
+    @waits_in_node
+    def fetch_ranges(self) -> Steps[Overview]:
         """Implement `ranges` in the node's main process, yielding seconds to wait."""
         fetching = asyncio.ensure_future(self._client.services.backend.fetch_ranges())
         while not fetching.done():
@@ -491,28 +444,24 @@ class SessionInformation:
         """Return the undelivered messages of all webhooks."""
         return webhook_functions.failure_rows(self._client)
 
-    def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
+    def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Steps[str | int]:
         """Run the SQL function `sys.<function>` on the webhook `name` in the session's transaction; return its
         result.
         """
         lsn = yield from self.end_lsn()
         return webhook_functions.change(self._client, function, lsn, name, *arguments)
 
+    @runs_in_node
     def signal(self, process_id: int, name: SignalName | None = None, role: int = 0) -> int | None:
         """Find a session or HTTP stream of the region, optionally signal it, and return its login role's OID."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            found: int | None = worker_side.ask("system", "signal", process_id, name, role)
-            return found
         return self._activity.signal(process_id, name, role)
 
+    @runs_in_node
     def replication_slots(self) -> list[SlotRow]:
         """Return all replication slots.
 
         For a consumer connected to this node, the reported LSN can be up to a second ahead of the slot's stored row.
         """
-        if (worker_side := self._client.replies.worker_side) is not None:
-            rows: list[SlotRow] = worker_side.ask("system", "replication_slots")
-            return rows
         return list(self._slot_rows())
 
     def _slot_rows(self) -> Iterator[SlotRow]:
@@ -547,10 +496,6 @@ class SessionInformation:
     def slots(self) -> SlotFunctions:
         """Return the implementation of the replication slot SQL functions for this session."""
         return SlotFunctions(self._client)
-
-    def at_slots(self, method: str, arguments: tuple[Any, ...], named: dict[str, Any]) -> Steps[Any]:
-        """Call the named replication slot function in the node on behalf of a forked worker, and return its result."""
-        return (yield from getattr(self.slots, method)(*arguments, **named))
 
     def prepared_statements(self) -> Iterator[PreparedStatementRow]:
         """Yield the named prepared statements of this session."""

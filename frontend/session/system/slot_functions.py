@@ -6,15 +6,16 @@ the session in the node, because they affect shared state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial, wraps
-from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING
 
 from frontend.access.memberships import is_superuser
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import Steps
 from frontend.offload.tasks import until_done
 from frontend.session.state.slots import POLL_SECONDS
+from frontend.session.system.node_calls import Waiting, waits_in_node
 from frontend.sql.executor.state import ELEMENT_BYTES, check_memory_limit, size_of
 from frontend.stream import pgoutput
 from frontend.stream.cursors import format_lsn
@@ -33,26 +34,12 @@ if TYPE_CHECKING:
 EXPORTED_MAX = 100
 """Number of snapshots that a transaction keeps exported. Importing an older one counts as a historical read."""
 
-Result = TypeVar("Result")
-Arguments = ParamSpec("Arguments")
 ChangeRow = tuple[int, int, bytes]
 """A row of pg_logical_slot_get_binary_changes: LSN, 32-bit transaction ID, and message."""
 
 
-def _at_node(
-    method: Callable[Concatenate[SlotFunctions, Arguments], Steps[Result]],
-) -> Callable[Concatenate[SlotFunctions, Arguments], Steps[Result]]:
-    """Decorate a method so that a forked worker forwards the call to the session in the node."""
-
-    @wraps(method)
-    def steps(self: SlotFunctions, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
-        copy = self._client.replies.worker_side
-        if copy is not None:
-            result: Result = copy.ask("wait", "at_slots", method.__name__, arguments, named)
-            return result
-        return (yield from self._client.tasks.in_node(method(self, *arguments, **named)))
-
-    return steps
+def _at_node(method: Waiting) -> Waiting:
+    return waits_in_node(method, "slots.")
 
 
 class SlotFunctions:
