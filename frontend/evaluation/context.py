@@ -29,6 +29,24 @@ Step = TypeVar("Step")
 Result = TypeVar("Result")
 
 
+class SequenceFunctions(Protocol):
+    """The sequence functions of a session, which check the privileges of its current role."""
+
+    def next_sequence_value(self, sequence_oid: int) -> int: ...
+
+    def next_identity_value(self, sequence_oid: int) -> int:
+        """Return the next value of an identity column's sequence, which any role that may insert can use."""
+
+    def current_sequence_value(self, sequence_oid: int) -> int: ...
+
+    def last_sequence_value(self) -> int: ...
+
+    def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int: ...
+
+    def sequence_catalog(self, sequence_oid: int) -> Catalog:
+        """Return the catalog from which to read the definition of a sequence."""
+
+
 class Context(Protocol):
     """Session state available during expression evaluation. Timestamps are microseconds since 2000-01-01 UTC."""
 
@@ -172,16 +190,8 @@ class Context(Protocol):
     def bytea_output(self) -> str:
         """Return the bytea_output setting: hex or escape."""
 
-    def next_sequence_value(self, sequence_oid: int) -> int: ...
-
-    def next_identity_value(self, sequence_oid: int) -> int:
-        """Return the next value of an identity column's sequence, which any role that may insert can use."""
-
-    def current_sequence_value(self, sequence_oid: int) -> int: ...
-
-    def last_sequence_value(self) -> int: ...
-
-    def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int: ...
+    @property
+    def sequence_functions(self) -> SequenceFunctions: ...
 
     @property
     def system(self) -> SystemInformation:
@@ -221,6 +231,7 @@ class _PlainContext:
     search_path = ("pg_catalog",)
     reads_history = is_read_only_session = False
     firing = ()
+    sequence_functions = property(lambda self: self)  # so that the error names the function
 
     def __init__(self, catalog: Catalog | None = None, role: int = BOOTSTRAP_ROLE_OID) -> None:
         if catalog is not None:

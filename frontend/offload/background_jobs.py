@@ -34,8 +34,7 @@ class BackgroundJob:
 
     login_role_oid = 0  # All background jobs together get one role's share of the workers.
     transaction = None
-    last_sequence = 0
-    times = (0, 0)
+    last_sequence = statement_us = transaction_us = 0
     write_paused = is_acting = False
     temporary_files = temporary_bytes = 0
 

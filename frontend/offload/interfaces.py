@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from frontend.sql.executor.temporary_files import Counts
     from frontend.transaction.transaction import Transaction
     from frontend.wire.session_contract import Connection
-    from storage.catalog.catalog import Catalog
     from storage.view import StorageView
 
 
@@ -65,7 +64,8 @@ class OffloadContextState(Context, Protocol):
     login_role_oid: int
     sequences: SessionSequences
     random: random.Random
-    times: tuple[int, int]
+    statement_us: int
+    transaction_us: int
     settings: Settings
 
     @property
@@ -74,9 +74,6 @@ class OffloadContextState(Context, Protocol):
 
     def set_setting(self, name: str, value: str | None, is_local: bool) -> str:
         """Execute SET [LOCAL], or RESET if `value` is None."""
-
-    def sequence_catalog(self, sequence_oid: int) -> Catalog:
-        """Return the catalog from which to read the definition of a sequence."""
 
 
 class OffloadReplyState(Protocol):

@@ -74,7 +74,7 @@ class SessionChanges(NamedTuple):
             transaction.buffer.bytes = self.buffer_bytes
             transaction.buffer.locks.update(self.locks)
         session.block.constraints.pending.extend(self.deferred)
-        session.context.times = self.times
+        session.context.statement_us, session.context.transaction_us = self.times
         if self.random is not None:
             session.context.random.setstate(self.random)
         counts = session.block.counts
@@ -165,7 +165,7 @@ class ForkBaseline:
             0 if transaction is None else transaction.buffer.bytes,
             {} if transaction is None else _changed(self._locks, transaction.buffer.locks),
             session.block.constraints.pending[self._deferred_count :],
-            context.times,
+            (context.statement_us, context.transaction_us),
             random if random != self._random else None,
             (now[0] - before[0], now[1] - before[1]),
         )

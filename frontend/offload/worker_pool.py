@@ -543,15 +543,15 @@ class Worker:
     def _do_sequence_run(self, oid: int, count: int) -> ValueRun:
         """Reserve a run of nextval values. The worker has checked privileges; any waiting happens in this task."""
         context = self._session.context
-        return context.sequences.next_run(oid, count, context.sequence_catalog(oid))
+        return context.sequences.next_run(oid, count, context.sequence_functions.sequence_catalog(oid))
 
     def _do_sequence_used(self, used: RunUsage) -> None:
         context = self._session.context
-        context.sequences.used(used, context.sequence_catalog(used.oid))
+        context.sequences.used(used, context.sequence_functions.sequence_catalog(used.oid))
 
     def _do_sequence(self, method: str, *arguments: Any) -> int:
         """Execute currval, lastval, or setval for the worker. Any waiting happens in this session's task."""
-        value: int = getattr(self._session.context, f"{method}_sequence_value")(*arguments)
+        value: int = getattr(self._session.context.sequence_functions, f"{method}_sequence_value")(*arguments)
         return value
 
     # ── liveness ───────────────────────────────────────────────────────────────────────────────────────────────────

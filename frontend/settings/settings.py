@@ -765,6 +765,20 @@ def unrecognized(name: str) -> SqlError:
     return SqlError("42704", f'unrecognized configuration parameter "{name}"')
 
 
+class TextFormats:
+    """The settings that type input and output functions use, parsed once for each change."""
+
+    NAMES = frozenset({"timezone", "datestyle", "intervalstyle", "extra_float_digits", "bytea_output"})
+
+    def __init__(self, settings: Settings) -> None:
+        self.time_zone = settings.get("timezone") or "UTC"
+        style, _, order = (settings.get("datestyle") or "ISO, MDY").partition(", ")
+        self.date_style = style, order
+        self.interval_style = settings.get("intervalstyle") or "postgres"
+        self.extra_float_digits = int(settings.get("extra_float_digits") or 1)
+        self.bytea_output = settings.get("bytea_output") or "hex"
+
+
 class Settings:
     """The configuration parameters of one session.
 
@@ -777,7 +791,7 @@ class Settings:
             or are stored in another form.
     """
 
-    __slots__ = ("_base", "_mark", "undo", "_values", "live", "on_change", "version")
+    __slots__ = ("_base", "_mark", "undo", "_values", "formats", "live", "on_change", "version")
 
     def __init__(self, on_change: Callable[[str, bool], None] | None = None) -> None:
         self._base: dict[str, str] = {}  # role and startup settings, which RESET restores
@@ -787,6 +801,7 @@ class Settings:
         self.on_change = on_change
         self.version = 0
         self.live: dict[str, Callable[[], str]] = {}
+        self.formats = TextFormats(self)
 
     def get(self, name: str) -> str | None:
         """Return the value as SHOW prints it, or None if the name is unknown."""
@@ -829,6 +844,7 @@ class Settings:
     def set_base(self, name: str, value: str) -> None:
         """Apply a startup or role setting, which becomes the value that RESET restores."""
         self._base[name.lower()] = self.normalize(name, value)
+        self.formats = TextFormats(self)
         self.version += 1
 
     def set_read_only_value(self, name: str, value: str) -> None:
@@ -949,6 +965,8 @@ class Settings:
         if before == after:
             return
         self.version += 1
+        if lowered in TextFormats.NAMES:
+            self.formats = TextFormats(self)
         definition = definitions().get(lowered)
         if definition is not None and self.on_change is not None:
             self.on_change(lowered, definition.reported)

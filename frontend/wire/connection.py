@@ -39,7 +39,7 @@ from frontend.wire.client_encoding import Channel, TranslatedChannel, handle_tra
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import PROTOCOL_MESSAGE_BYTES_MAX, SMALL_MESSAGE_BYTES_MAX, WireLimits
 from frontend.wire.internal_errors import as_sql_error
-from frontend.wire.keepalive import has_hung_up, set_socket_option
+from frontend.wire.keepalive import DisconnectWatch, set_socket_option
 from frontend.wire.partial_messages import LONG_BYTES, IncompleteMessages
 from frontend.wire.session_contract import Session, SessionFactory, Startup
 from frontend.wire.write_batching import REPLIES_MAX, WriteBatcher
@@ -75,10 +75,6 @@ MESSAGES_PER_YIELD: Final = 256
 
 HELD_BYTES_MAX: Final = 8192
 """The most output that waits for a pipeline's Flush or Sync. PostgreSQL's send buffer has the same size."""
-
-DISCONNECT_GRACE_SECONDS: Final = 0.5
-"""Time allowed for a disconnected client's remaining messages. client_connection_check_interval overrides it."""
-DISCONNECT_POLL_SECONDS: Final = 0.25
 
 # What almost every driver sends after Bind: [Describe the unnamed portal,] Execute without a row limit, Sync.
 _SYNC: Final = b"S\0\0\0\x04"
@@ -120,7 +116,7 @@ class PostgresConnection(asyncio.Protocol):
 
     __slots__ = (
         "_barrier_batch", "_barrier_error", "_blocked", "_buffer", "_buffered", "_channel", "_chunks", "_command",
-        "_disconnect_grace_seconds", "_dispatching", "_ended", "_granted", "_incomplete", "_limits", "_lost", "_mode",
+        "_disconnects", "_dispatching", "_ended", "_granted", "_incomplete", "_limits", "_lost", "_mode",
         "_needed", "_output", "_output_bytes", "_paused_bytes", "_position", "_reading_paused", "_reads", "_recoder",
         "_registry", "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches",
         "fresh_until", "loop", "session", "startup", "write_paused",
@@ -165,7 +161,7 @@ class PostgresConnection(asyncio.Protocol):
         self._dispatching = False
         self._ended = False  # the client has sent EOF
         self._session_ended = False
-        self._disconnect_grace_seconds = DISCONNECT_GRACE_SECONDS
+        self._disconnects = DisconnectWatch(transport)
         self._reading_paused = False
         self._buffer = b""
         self._position = 0
@@ -320,7 +316,7 @@ class PostgresConnection(asyncio.Protocol):
         tcp_keepalives_idle and tcp_keepalives_interval, and probes for tcp_keepalives_count.
         """
         if parameter == "client_connection_check_interval":
-            self._disconnect_grace_seconds = amount / 1000
+            self._disconnects.grace_seconds = amount / 1000
         else:
             set_socket_option(self._transport, parameter, amount)
 
@@ -368,7 +364,7 @@ class PostgresConnection(asyncio.Protocol):
                     self._reading_paused = True
                     self._transport.pause_reading()
                     self.flush()
-                    self.loop.call_later(DISCONNECT_POLL_SECONDS, self._poll_for_disconnect)
+                    self._disconnects.poll_while(lambda: self._reading_paused and not self._blocked & CLOSED)
                 return
             if self._buffered < self._needed:
                 if self._buffered > LONG_BYTES and self._incomplete is not None:
@@ -449,7 +445,7 @@ class PostgresConnection(asyncio.Protocol):
         """
         self._ended = True
         if self._blocked & STOPS and (self._buffered or (self.session and self.session.is_waiting_for_read)):
-            self._schedule_abort()
+            self._disconnects.abort_after_grace()
             return True
         self._close()
         return False
@@ -497,19 +493,6 @@ class PostgresConnection(asyncio.Protocol):
         self._registry.release(self.startup.process_id)
         if self.session is not None:
             self.session.connection_lost()
-
-    def _poll_for_disconnect(self) -> None:
-        """Poll for a disconnect, which the event loop does not report while reading is paused."""
-        if self._reading_paused and not self._blocked & CLOSED:
-            if has_hung_up(self._transport):
-                self._schedule_abort()
-            else:
-                self.loop.call_later(DISCONNECT_POLL_SECONDS, self._poll_for_disconnect)
-
-    def _schedule_abort(self) -> None:
-        """Schedule an abort that limits the time spent on a disconnected client's remaining messages."""
-        if self._disconnect_grace_seconds:
-            self.loop.call_later(self._disconnect_grace_seconds, self._transport.abort)
 
     def _decrypt(self, data: bytes) -> bytes:
         channel = cast(Channel, self._channel)
@@ -566,7 +549,8 @@ class PostgresConnection(asyncio.Protocol):
                 start = position + HEADER_BYTES
                 end = position + 1 + length
                 if end > size or end < start:
-                    self._check_frame(kind, length)
+                    if (refusal := _frame_error(kind, length, self._limits.message_bytes_max)) is not None:
+                        self.terminate(refusal)
                     self._needed = 1 + length
                     break
                 if (self._reads.waits or self._granted) and self._wait_for_barrier(kind, data[start:end]):
@@ -735,12 +719,12 @@ class PostgresConnection(asyncio.Protocol):
             self._command = QUERY  # like a failed query, it is followed by ReadyForQuery
             raise messages.function_call_refusal()
         else:
-            self._refuse_kind(kind)
+            self.terminate(_invalid_kind(kind))
 
     def _dispatch_special(self, kind: int, body: bytes) -> None:
         """Handle one message in translating, skipping or copy-in mode."""
         if kind not in _BYTES_MAX:
-            self._refuse_kind(kind)
+            self.terminate(_invalid_kind(kind))
             return
         if kind == _X:
             self._close()
@@ -810,27 +794,7 @@ class PostgresConnection(asyncio.Protocol):
         self._output.append(messages.error_response(error))
         if self._command == EXTENDED:
             self._mode = SKIPPING
-        cast(Session, self.session).failed(error)
-
-    def _check_frame(self, kind: int, length: int) -> None:
-        """Terminate the connection if a partial message has an invalid type or length, or exceeds the size limit."""
-        bytes_max = _BYTES_MAX.get(kind)
-        if bytes_max is None:
-            self._refuse_kind(kind)
-        elif length < 4 or length > bytes_max:
-            self.terminate(messages.protocol_violation("invalid message length", severity="FATAL"))
-        elif length > self._limits.message_bytes_max:
-            self.terminate(
-                SqlError(
-                    "08P01",
-                    f"message of {length} bytes is longer than the limit of {self._limits.message_bytes_max} bytes",
-                    hint="Send the data in smaller statements, or with COPY.",
-                    severity="FATAL",
-                )
-            )
-
-    def _refuse_kind(self, kind: int) -> None:
-        self.terminate(messages.protocol_violation(f"invalid frontend message type {kind}", severity="FATAL"))
+        session.failed(error)
 
     def _close(self) -> None:
         """Flush the output and close the connection, aborting it if the client does not read the rest in time."""
@@ -844,6 +808,22 @@ class PostgresConnection(asyncio.Protocol):
         if self._transport.get_write_buffer_size():
             self.loop.call_later(self._limits.close_seconds_max, self._transport.abort)
         self._transport.close()
+
+
+def _frame_error(kind: int, length: int, bytes_max: int) -> SqlError | None:
+    """Return the error if a partial message has an invalid type or length, or exceeds the size limit."""
+    if kind not in _BYTES_MAX:
+        return _invalid_kind(kind)
+    if not 4 <= length <= _BYTES_MAX[kind]:
+        return messages.protocol_violation("invalid message length", severity="FATAL")
+    if length > bytes_max:
+        message = f"message of {length} bytes is longer than the limit of {bytes_max} bytes"
+        return SqlError("08P01", message, hint="Send the data in smaller statements, or with COPY.", severity="FATAL")
+    return None
+
+
+def _invalid_kind(kind: int) -> SqlError:
+    return messages.protocol_violation(f"invalid frontend message type {kind}", severity="FATAL")
 
 
 def _is_statement_reply(data: bytes) -> bool:

@@ -10,8 +10,13 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
+from collections.abc import Callable
 
 from journal import system
+
+DISCONNECT_GRACE_SECONDS = 0.5
+"""Time allowed for a disconnected client's remaining messages. client_connection_check_interval overrides it."""
+DISCONNECT_POLL_SECONDS = 0.25
 
 DEFAULTS = {"tcp_keepalives_idle": 60, "tcp_keepalives_interval": 10, "tcp_keepalives_count": 6, "tcp_user_timeout": 0}
 """The values used when a parameter is 0.
@@ -60,3 +65,27 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     poll = select.poll()
     poll.register(connected.fileno(), system.POLL_HUNG_UP)
     return bool(poll.poll(0))
+
+
+class DisconnectWatch:
+    """Limits the time that a connection spends on the remaining messages of a client that has disconnected."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self.grace_seconds = DISCONNECT_GRACE_SECONDS
+
+    def poll_while(self, is_paused: Callable[[], bool]) -> None:
+        """Poll for a disconnect, which the event loop does not report while reading is paused."""
+        asyncio.get_running_loop().call_later(DISCONNECT_POLL_SECONDS, self._poll, is_paused)
+
+    def _poll(self, is_paused: Callable[[], bool]) -> None:
+        if is_paused():
+            if has_hung_up(self._transport):
+                self.abort_after_grace()
+            else:
+                self.poll_while(is_paused)
+
+    def abort_after_grace(self) -> None:
+        """Abort the connection after `grace_seconds`, unless that is 0."""
+        if self.grace_seconds:
+            asyncio.get_running_loop().call_later(self.grace_seconds, self._transport.abort)

@@ -99,6 +99,8 @@ class FakeContext(Superuser):
         finally:
             self.settings, self.search_path = before
 
+    sequence_functions = property(lambda self: self)
+
     def next_sequence_value(self, sequence_oid: int) -> int:
         return 1
 

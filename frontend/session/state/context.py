@@ -1,7 +1,7 @@
 """The session's implementation of `Context`, the interface that expression evaluation uses.
 
-Derived settings (time zone, date style, search path) are computed once per change of the settings. Timestamps are lazy:
-a statement that never calls now() never reads the clock.
+The search path is computed once per change of the settings. Timestamps are lazy: a statement that never calls now()
+never reads the clock.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING, NoReturn
 
 from frontend.access.audit import note
 from frontend.access.memberships import is_superuser
-from frontend.access.privileges import Principal, denied
+from frontend.access.privileges import Principal
 from frontend.builtin.lookup import SearchPath, is_redefined, meaning_of
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import SHARED_SECONDS
 from frontend.session.state import identity
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.notices import Notices
+from frontend.session.state.notices import Notices, is_shown
+from frontend.session.state.sequence_functions import SessionSequenceFunctions
 from frontend.session.state.transaction_modes import MODES
 from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
@@ -32,7 +33,7 @@ from frontend.sql.system_catalog.text_search import configuration_setting
 from frontend.transaction.locks import MustRetry
 from frontend.wire.codec import messages
 from storage import waiting
-from storage.catalog.objects import Role, is_temporary
+from storage.catalog.objects import Role
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -47,19 +48,6 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
     from journal.event import Provenance
     from storage.catalog.catalog import Catalog
-
-_NOTICE_LEVELS = {
-    "debug5": 0,
-    "debug4": 1,
-    "debug3": 2,
-    "debug2": 3,
-    "debug1": 4,
-    "log": 5,
-    "notice": 6,
-    "warning": 7,
-    "error": 9,
-}
-_SEVERITY_LEVELS = {"DEBUG": 4, "LOG": 5, "INFO": 8, "NOTICE": 6, "WARNING": 7}
 
 Basis = tuple["Catalog", "Catalog", int]
 """What the privilege checks of a plan depend on: the snapshot's catalog, the current one, and the role."""
@@ -81,11 +69,10 @@ class SessionContext:
     """
 
     __slots__ = (
-        "_bytea_output", "_date_style", "_extra_float_digits", "_interval_style", "_path", "_path_key",
-        "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "services",
-        "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
-        "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role", "is_restricted",
-        "plan_scope", "known_scope", "undone_oids",
+        "_acting_role", "_path", "_path_key", "_principal", "_scope", "_scope_key", "block", "connection",
+        "firing", "is_read_only_session", "is_restricted", "known_scope", "login_role_oid", "notices", "plan_scope",
+        "random", "role_oid", "routines", "sequence_functions", "sequences", "services", "session_role_oid", "settings",
+        "statement_us", "system", "transaction_us", "undone_oids",
     )  # fmt: skip
 
     system: SystemInformation
@@ -106,17 +93,12 @@ class SessionContext:
         self.settings = settings
         self.block = block
         self.sequences = sequences
+        self.sequence_functions = SessionSequenceFunctions(self, block, services.workers)
         self.login_role_oid = self.session_role_oid = self.role_oid = role
         self.is_read_only_session = self.is_restricted = False
         self.random = random.Random()
         self.statement_us = 0
         self.transaction_us = 0
-        self._settings_version = -1
-        self._zone = "UTC"
-        self._date_style = ("ISO", "MDY")
-        self._interval_style = "postgres"
-        self._extra_float_digits = 1
-        self._bytea_output = "hex"
         self._path: tuple[str, ...] = ()
         self._path_key: object = None
         self._acting_role = 0
@@ -127,15 +109,6 @@ class SessionContext:
         self.undone_oids: list[int] = []
 
     # ── time ───────────────────────────────────────────────────────────────────────────────────────────────────────
-
-    @property
-    def times(self) -> tuple[int, int]:
-        """Return the statement and transaction start times (0 if unset), which a forked worker reports back."""
-        return self.statement_us, self.transaction_us
-
-    @times.setter
-    def times(self, times: tuple[int, int]) -> None:
-        self.statement_us, self.transaction_us = times
 
     def begin_statement(self, in_block: bool) -> None:
         """Reset the statement timestamp and, outside a transaction block, the transaction timestamp."""
@@ -436,44 +409,25 @@ class SessionContext:
 
     # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def refresh(self) -> None:
-        """Recompute the values that type input and output functions use, if the settings have changed."""
-        settings = self.settings
-        if settings.version == self._settings_version:
-            return
-        self._settings_version = settings.version
-        self._zone = settings.get("timezone") or "UTC"
-        style, _, order = (settings.get("datestyle") or "ISO, MDY").partition(", ")
-        self._date_style = (style, order)
-        self._interval_style = settings.get("intervalstyle") or "postgres"
-        self._extra_float_digits = int(settings.get("extra_float_digits") or 1)
-        self._bytea_output = settings.get("bytea_output") or "hex"
-
     @property
     def time_zone(self) -> str:
-        if self.settings.version != self._settings_version:
-            self.refresh()
-        return self._zone
+        return self.settings.formats.time_zone
 
     @property
     def date_style(self) -> tuple[str, str]:
-        self.refresh()
-        return self._date_style
+        return self.settings.formats.date_style
 
     @property
     def interval_style(self) -> str:
-        self.refresh()
-        return self._interval_style
+        return self.settings.formats.interval_style
 
     @property
     def extra_float_digits(self) -> int:
-        self.refresh()
-        return self._extra_float_digits
+        return self.settings.formats.extra_float_digits
 
     @property
     def bytea_output(self) -> str:
-        self.refresh()
-        return self._bytea_output
+        return self.settings.formats.bytea_output
 
     def get_setting(self, name: str) -> str | None:
         require_examinable(self.principal, name)
@@ -544,73 +498,6 @@ class SessionContext:
             raise SqlError("55P02", f'parameter "{name}" cannot be set for a session', hint=hint)
         return self.settings.set(name, value, local=is_local, in_transaction=True)
 
-    # ── sequences ──────────────────────────────────────────────────────────────────────────────────────────────────
-
-    def next_sequence_value(self, sequence_oid: int) -> int:
-        if sequence_oid not in self.principal.catalog.objects:  # A forked worker's node may know a later sequence.
-            raise SqlError("42P01", f"could not open relation with OID {sequence_oid}")
-        self._require_sequence(sequence_oid, "Uw")
-        return self.next_identity_value(sequence_oid)
-
-    def next_identity_value(self, sequence_oid: int) -> int:
-        self._refuse_read_only("nextval()", sequence_oid)
-        return self.sequences.next_value(sequence_oid, self.sequence_catalog(sequence_oid))
-
-    def has_sequence_values(self, sequence_oids: Sequence[int]) -> bool:
-        """Check whether each sequence can supply a value without waiting. Return False for an empty list."""
-        sequences, count = self.sequences, len(sequence_oids)
-        return count > 0 and all(sequences.has_values(oid, count, self.sequence_catalog(oid)) for oid in sequence_oids)
-
-    def current_sequence_value(self, sequence_oid: int) -> int:
-        self._require_sequence(sequence_oid, "rU")
-        self._remember_sequences()
-        return self.sequences.current_value(sequence_oid, self.sequence_catalog(sequence_oid))
-
-    def last_sequence_value(self) -> int:
-        self._remember_sequences()
-        sequences = self.sequences
-        value = sequences.last_value(self.catalog)
-        self._require_sequence(sequences.last_sequence, "rU")
-        return value
-
-    def _remember_sequences(self) -> None:
-        """Save currval and lastval, so that a retry of the statement sees the same values.
-
-        Later nextval calls of this attempt are thus hidden from the retry. Calls made before this point are repeated by
-        it.
-        """
-        if self.services.workers.worker_side is None and "sequences" not in self.block.statement.restorers:
-            self.block.statement.restorers["sequences"] = self.sequences.restorer()
-
-    def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
-        self._require_sequence(sequence_oid, "w")
-        self._refuse_read_only("setval()", sequence_oid)
-        return self.sequences.set_value(sequence_oid, value, is_called, self.sequence_catalog(sequence_oid))
-
-    def sequence_catalog(self, sequence_oid: int) -> Catalog:
-        """Return the catalog from which to read a sequence's definition.
-
-        Sequences ignore snapshots, so this is the latest catalog, unless this transaction's own DDL has changed the
-        sequence.
-        """
-        block = self.block
-        transaction = block.transaction
-        if block.draft is not None and transaction is not None and sequence_oid in transaction.catalog_changes:
-            return block.draft.catalog
-        return block.newest.catalog if block.temporary is None else block.newest_catalog
-
-    def _require_sequence(self, oid: int, privilege_codes: str) -> None:
-        """Raise 42501 unless the role has one of the privileges. Non-sequences are rejected later, on use."""
-        if not self.principal.may_use_sequence(oid, privilege_codes):
-            raise denied("sequence", self.principal.catalog.objects[oid].name)
-
-    def _refuse_read_only(self, what: str, sequence_oid: int) -> None:
-        transaction = self.block.transaction
-        # A query without writes has no transaction yet, and the CHECK of a domain can still call nextval.
-        is_read_only = self.block.modes.read_only if transaction is None else transaction.read_only
-        if is_read_only and not is_temporary(sequence_oid):
-            raise SqlError("25006", f"cannot execute {what} in a read-only transaction")
-
     # ── messages ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def notice(
@@ -626,9 +513,7 @@ class SessionContext:
 
     def send(self, notice: SqlError) -> None:
         """Send a NoticeResponse unless its severity is below client_min_messages. INFO is always sent."""
-        severity = notice.severity
-        least = _NOTICE_LEVELS.get(self.settings.get("client_min_messages") or "notice", 6)
-        if severity == "INFO" or _SEVERITY_LEVELS.get(severity, 6) >= least:
+        if is_shown(notice.severity, self.settings.get("client_min_messages")):
             if self.routines.depth:
                 self.routines.abandon_attempt()
                 add_stack(notice, sys._getframe())

@@ -16,6 +16,16 @@ REMEMBERED_MAX = 100
 """Number of recent notices tracked. If a statement sends more, a retry repeats the earlier ones."""
 
 
+_LEVELS = ("debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error")
+_RANKS = {name: rank for rank, name in enumerate(_LEVELS)}
+_SEVERITY_LEVELS = {"DEBUG": "debug1", "LOG": "log", "WARNING": "warning", "INFO": "error"}  # INFO is always shown.
+
+
+def is_shown(severity: str, least: str | None) -> bool:
+    """Check whether a notice of this severity is sent if client_min_messages is `least`."""
+    return _RANKS[_SEVERITY_LEVELS.get(severity, "notice")] >= _RANKS.get(least or "", _RANKS["notice"])
+
+
 class Notices:
     """The notice sender of one session."""
 

@@ -370,7 +370,9 @@ class Runner:
             MustWait, WouldBlock, LockConflict, Offloaded: The statement must continue in a task.
             SqlError: 25006 if it writes or locks rows in a read-only transaction.
         """
-        if planned.uses_sequences and not self._context.has_sequence_values(planned.nextval_sequences):
+        if planned.uses_sequences and not self._context.sequence_functions.has_sequence_values(
+            planned.nextval_sequences
+        ):
             raise MustWait
         transaction = state.transaction
         if transaction.has_remote_locks and planned.writes:

@@ -99,7 +99,7 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
         context = environment.context
 
         def compute(_: Row) -> tuple[Any, ...]:
-            return (context.next_identity_value(sequence.oid),)
+            return (context.sequence_functions.next_identity_value(sequence.oid),)
     elif default is not None:
         volatility = expressions.volatility_of_text(environment, default, column)
         compute = expressions.row_function(environment, [default], after, [column])

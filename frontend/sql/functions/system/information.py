@@ -416,27 +416,29 @@ def pg_size_bytes(text: str) -> int:
 
 @scalar("nextval(regclass)", context=True)
 def nextval(context: Context, sequence: int) -> int:
-    return context.next_sequence_value(sequence)
+    return context.sequence_functions.next_sequence_value(sequence)
 
 
 @scalar(IDENTITY_VALUE, context=True)
 def next_identity_value(context: Context, sequence: int) -> int:
-    return context.next_identity_value(sequence)
+    return context.sequence_functions.next_identity_value(sequence)
 
 
 @scalar("currval(regclass)", context=True)
 def currval(context: Context, sequence: int) -> int:
-    return context.current_sequence_value(sequence)
+    return context.sequence_functions.current_sequence_value(sequence)
 
 
 @scalar("lastval()", context=True)
 def lastval(context: Context) -> int:
-    return context.last_sequence_value()
+    return context.sequence_functions.last_sequence_value()
 
 
 @scalar("setval(regclass,int8)", "setval(regclass,int8,bool)", context=True)
 def setval(context: Context, sequence: int, value: int, is_called: bool = True) -> int:
-    return context.set_sequence_value(sequence, int(value), bool(is_called))  # The state is stored unchecked.
+    return context.sequence_functions.set_sequence_value(
+        sequence, int(value), bool(is_called)
+    )  # The state is stored unchecked.
 
 
 # ── waiting ───────────────────────────────────────────────────────────────────────────────────────────────

@@ -1,0 +1,93 @@
+"""The checks of nextval, currval, lastval and setval. `frontend.sql.ddl.sequence_allocator` has the values."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from frontend.access.privileges import denied
+from frontend.errors import SqlError
+from storage.catalog.objects import is_temporary
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from frontend.offload.interfaces import OffloadContextState
+    from frontend.offload.worker_pool import WorkerPool
+    from frontend.session.state.transaction_block import TransactionBlock
+    from storage.catalog.catalog import Catalog
+
+
+class SessionSequenceFunctions:
+    """Implements `frontend.evaluation.context.SequenceFunctions`, in the node and in a forked worker."""
+
+    __slots__ = ("_block", "_context", "_workers")
+
+    def __init__(self, context: OffloadContextState, block: TransactionBlock, workers: WorkerPool) -> None:
+        self._context, self._block, self._workers = context, block, workers
+
+    def next_sequence_value(self, sequence_oid: int) -> int:
+        if (
+            sequence_oid not in self._context.principal.catalog.objects
+        ):  # A forked worker's node may know a later sequence.
+            raise SqlError("42P01", f"could not open relation with OID {sequence_oid}")
+        self._require_sequence(sequence_oid, "Uw")
+        return self.next_identity_value(sequence_oid)
+
+    def next_identity_value(self, sequence_oid: int) -> int:
+        self._refuse_read_only("nextval()", sequence_oid)
+        return self._context.sequences.next_value(sequence_oid, self.sequence_catalog(sequence_oid))
+
+    def has_sequence_values(self, sequence_oids: Sequence[int]) -> bool:
+        """Check whether each sequence can supply a value without waiting. Return False for an empty list."""
+        sequences, count = self._context.sequences, len(sequence_oids)
+        return count > 0 and all(sequences.has_values(oid, count, self.sequence_catalog(oid)) for oid in sequence_oids)
+
+    def current_sequence_value(self, sequence_oid: int) -> int:
+        self._require_sequence(sequence_oid, "rU")
+        self._remember_sequences()
+        return self._context.sequences.current_value(sequence_oid, self.sequence_catalog(sequence_oid))
+
+    def last_sequence_value(self) -> int:
+        self._remember_sequences()
+        sequences = self._context.sequences
+        value = sequences.last_value(self._context.catalog)
+        self._require_sequence(sequences.last_sequence, "rU")
+        return value
+
+    def _remember_sequences(self) -> None:
+        """Save currval and lastval, so that a retry of the statement sees the same values.
+
+        Later nextval calls of this attempt are thus hidden from the retry. Calls made before this point are repeated by
+        it.
+        """
+        if self._workers.worker_side is None and "sequences" not in self._block.statement.restorers:
+            self._block.statement.restorers["sequences"] = self._context.sequences.restorer()
+
+    def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
+        self._require_sequence(sequence_oid, "w")
+        self._refuse_read_only("setval()", sequence_oid)
+        return self._context.sequences.set_value(sequence_oid, value, is_called, self.sequence_catalog(sequence_oid))
+
+    def sequence_catalog(self, sequence_oid: int) -> Catalog:
+        """Return the catalog from which to read a sequence's definition.
+
+        Sequences ignore snapshots, so this is the latest catalog, unless this transaction's own DDL has changed the
+        sequence.
+        """
+        block = self._block
+        transaction = block.transaction
+        if block.draft is not None and transaction is not None and sequence_oid in transaction.catalog_changes:
+            return block.draft.catalog
+        return block.newest.catalog if block.temporary is None else block.newest_catalog
+
+    def _require_sequence(self, oid: int, privilege_codes: str) -> None:
+        """Raise 42501 unless the role has one of the privileges. Non-sequences are rejected later, on use."""
+        if not self._context.principal.may_use_sequence(oid, privilege_codes):
+            raise denied("sequence", self._context.principal.catalog.objects[oid].name)
+
+    def _refuse_read_only(self, what: str, sequence_oid: int) -> None:
+        transaction = self._block.transaction
+        # A query without writes has no transaction yet, and the CHECK of a domain can still call nextval.
+        is_read_only = self._block.modes.read_only if transaction is None else transaction.read_only
+        if is_read_only and not is_temporary(sequence_oid):
+            raise SqlError("25006", f"cannot execute {what} in a read-only transaction")
