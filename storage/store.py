@@ -13,7 +13,7 @@ sessions run and the frontier advances meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 NEWEST = 1 << 63
@@ -27,6 +27,12 @@ class Scan(Protocol):
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
         """Return up to `limit` more (key, value) pairs. A short or empty batch does not end the scan."""
+
+
+def all_pairs(scan: Scan, batch_count: int = 1000) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rest of a scan. This never lets other work run, so it is for small ranges."""
+    while not scan.done:
+        yield from scan.fetch(batch_count)
 
 
 class ProjectedScan(Protocol):

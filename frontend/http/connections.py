@@ -120,10 +120,11 @@ CONNECTIONS = web.AppKey("connections", HttpConnections)
 class HttpConnection(asyncio.Protocol):
     """One HTTP connection. It counts against the connection limits, terminates TLS and passes requests to aiohttp."""
 
+    _transport: asyncio.Transport  # from `connection_made` on
+
     def __init__(self, handler: web.RequestHandler, connections: HttpConnections) -> None:
         self._connections = connections
         self._handler = handler
-        self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
         self._is_served = self._has_keepalive = False
         self._address: str | None = None  # None unless the connection is open
@@ -148,7 +149,6 @@ class HttpConnection(asyncio.Protocol):
 
     def begin_request(self, request: web.Request) -> None:
         """Reset the idle timeout, and accept the request's body."""
-        assert self._transport is not None
         self._connections.pending.advance(self._transport)
         self._body, self._head_bytes = request.content, 0
         self._awaits_handler = self._has_queued_request()
@@ -163,7 +163,6 @@ class HttpConnection(asyncio.Protocol):
 
     def end_request(self) -> None:
         """Apply the limits again, also to a closing connection, which stays open until the client reads its output."""
-        assert self._transport is not None
         if self.is_authenticated and self._address is not None:
             self._connections.pending.enter(self._transport, self._address)
         self._on_lost, self.handler_bytes, self.fed_bytes = None, int, 0
@@ -176,13 +175,11 @@ class HttpConnection(asyncio.Protocol):
 
     def terminate(self, error: SqlError) -> None:
         """Abort the connection, because it has sent too much (alone or with others) or memory is short."""
-        assert self._transport is not None
         logger.info("closed an HTTP connection: %s", error.detail)
         self._transport.abort()
 
     def mark_authenticated(self, on_lost: Callable[[], object]) -> None:
         """Exempt this connection from the limits on unauthenticated connections, and call `on_lost` when it closes."""
-        assert self._transport is not None
         self._connections.pending.leave(self._transport)
         self._connections.incomplete.leave(self)
         self._on_lost = on_lost
@@ -203,8 +200,7 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the connection after either side has closed it."""
-        if self._transport is not None:
-            self._connections.pending.leave(self._transport)
+        self._connections.pending.leave(self._transport)
         self._address = None
         self._input.clear()
         self._connections.incomplete.leave(self)
@@ -216,7 +212,6 @@ class HttpConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Pass received bytes to aiohttp or to the TLS channel. Handshake work is queued."""
-        assert self._transport is not None
         tls = self._connections.tls
         if self._channel is None and not self._is_served and tls is not None and data[0] == FIRST_BYTE:
             self._channel = TlsChannel(tls.context)
@@ -235,7 +230,6 @@ class HttpConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Notify aiohttp that the write buffer is full."""
-        assert self._transport is not None
         self._stalled_bytes = self._transport.get_write_buffer_size()
         if self._is_served:
             self._handler.pause_writing()
@@ -249,7 +243,6 @@ class HttpConnection(asyncio.Protocol):
     # ── Internals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _serve(self, data: bytes) -> None:
-        assert self._transport is not None
         if not self._is_served:
             self._is_served = True
             self._connections.present[self._handler] = self
@@ -267,7 +260,6 @@ class HttpConnection(asyncio.Protocol):
         return bool(self._handler._messages or self._handler._message_tail)
 
     def _can_feed(self) -> bool:
-        assert self._transport is not None
         return bool(self._input) and not (self._is_paused or self._awaits_handler or self._transport.is_closing())
 
     def _feed(self) -> bool:
@@ -294,7 +286,6 @@ class HttpConnection(asyncio.Protocol):
 
     def _regulate(self) -> None:
         """Schedule the waiting input, and read from the socket only if there is none."""
-        assert self._transport is not None
         if self._can_feed():
             self._connections.pacer.add(self._feed)
         if self._input or self._is_paused:
@@ -305,7 +296,6 @@ class HttpConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _shake_hands(self, data: bytes) -> None:
-        assert self._transport is not None
         if not self._transport.is_closing():
             self._transport.resume_reading()
             self._decrypt(data)
@@ -313,7 +303,6 @@ class HttpConnection(asyncio.Protocol):
     def _decrypt(self, data: bytes) -> None:
         channel, transport = self._channel, self._transport
         assert channel is not None
-        assert transport is not None
         try:
             plain = channel.receive(data)
         except ssl.SSLError as error:

@@ -5,8 +5,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 import msgspec
 from aiohttp import web
 
@@ -57,8 +55,8 @@ class HttpError(Exception):
             error["hint"] = self.hint
         return msgspec.json.encode({"error": {**error, **self.facts}})
 
-    def response(self, headers: Mapping[str, str] | None = None) -> web.Response:
-        """Build the HTTP response for this error, with optional extra `headers`."""
+    def response(self) -> web.Response:
+        """Build the HTTP response for this error."""
         status = _STATUS.get(self.code, 500)
         own = {"WWW-Authenticate": 'Basic realm="Boreal", charset="UTF-8"'} if status == 401 else {}
         if status == 503:
@@ -67,5 +65,5 @@ class HttpError(Exception):
             status=status,
             body=self.body + b"\n",
             content_type="application/json",
-            headers={"Cache-Control": "no-store", **own, **(headers or {})},
+            headers={"Cache-Control": "no-store", **own},
         )

@@ -49,14 +49,6 @@ class TlsTransport(asyncio.Transport):
         """Check whether the connection is closing or closed."""
         return self._below.is_closing()
 
-    def pause_reading(self) -> None:
-        """Stop reading from the socket."""
-        self._below.pause_reading()
-
-    def resume_reading(self) -> None:
-        """Resume reading from the socket."""
-        self._below.resume_reading()
-
     def is_reading(self) -> bool:
         """Check whether the transport is reading from the socket."""
         return self._below.is_reading()

@@ -34,7 +34,7 @@ class BackgroundJob:
 
     login_role_oid = 0  # All background jobs together get one role's share of the workers.
     transaction = None
-    last_sequence = statement_us = transaction_us = 0
+    statement_us = transaction_us = 0
     write_paused = is_acting = False
     temporary_files = temporary_bytes = 0
 
@@ -44,7 +44,6 @@ class BackgroundJob:
         self.loop = asyncio.get_running_loop()
         self.woken = asyncio.Event()
         self.pending: list[Any] = []
-        self.keys: dict[Any, Any] = {}
         self.random = random.Random(0)
         self.worker_side: Any = None
         self.sequences: Any = self

@@ -22,6 +22,7 @@ from journal.event import Proposal, Verdict, WriteKind
 from storage.catalog.objects import DATABASE_OID
 from storage.encoding import keys
 from storage.encoding.messages import PRESENCE_STORAGE_ID
+from storage.store import all_pairs
 
 if TYPE_CHECKING:
     from storage.view import StorageView
@@ -88,8 +89,6 @@ class DatabaseUsage:
     def nodes_in(self, database: int) -> set[int]:
         """Return the IDs of the nodes whose row names the database."""
         view = self._view
-        found: set[int] = set()
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
-        while not scan.done:
-            found.update(int.from_bytes(key[-4:]) for key, value in scan.fetch(100) if database in _decode(value))
+        found = {int.from_bytes(key[-4:]) for key, value in all_pairs(scan) if database in _decode(value)}
         return {node for node in found if not has_left(view, node)}

@@ -33,6 +33,7 @@ from journal.raft.transport import RECORD_FORMAT
 from journal.remote.channel import resolve_future
 from storage.encoding import keys
 from storage.encoding.messages import RANGES_STORAGE_ID
+from storage.store import all_pairs
 
 if TYPE_CHECKING:
     from frontend.transaction.proposer import Proposer
@@ -99,11 +100,10 @@ def _read(view: StorageView, number: int) -> tuple[LeaseRow, int]:
 def _held(view: StorageView) -> Iterator[tuple[int, LeaseRow, int]]:
     """Yield (number, row, commit timestamp in µs) for the numbers that have a holder."""
     scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
-    while not scan.done:
-        for key, value in scan.fetch(len(LEASED_NODES)):
-            if _decode(value).holder:
-                number = int.from_bytes(key[len(_PREFIX) :])
-                yield number, *_read(view, number)
+    for key, value in all_pairs(scan):
+        if _decode(value).holder:
+            number = int.from_bytes(key[len(_PREFIX) :])
+            yield number, *_read(view, number)
 
 
 def _change(view: StorageView, txid: int, number: int, row: LeaseRow) -> Proposal:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
 from typing import NamedTuple
@@ -47,6 +48,7 @@ class _Key(NamedTuple):
     text: str
 
 
+@dataclass(eq=False, slots=True)
 class StatementTimings:
     """Execution time statistics of one statement, in milliseconds.
 
@@ -55,25 +57,16 @@ class StatementTimings:
         cpu_seconds, bytes_read, bytes_written: Totals from the sessions' meters.
     """
 
-    __slots__ = (
-        "bytes_read",
-        "bytes_written",
-        "calls",
-        "cpu_seconds",
-        "latest",
-        "longest",
-        "mean",
-        "shortest",
-        "squares",
-        "text",
-    )
-
-    def __init__(self, text: str) -> None:
-        self.text = text
-        self.latest: list[float] = []
-        self.calls = self.bytes_read = self.bytes_written = 0
-        self.mean = self.squares = self.longest = self.cpu_seconds = 0.0
-        self.shortest = math.inf
+    text: str
+    latest: list[float] = field(default_factory=list)
+    calls: int = 0
+    mean: float = 0.0
+    squares: float = 0.0
+    shortest: float = math.inf
+    longest: float = 0.0
+    cpu_seconds: float = 0.0
+    bytes_read: int = 0
+    bytes_written: int = 0
 
     @property
     def query_id(self) -> int:
@@ -151,11 +144,7 @@ class StatementStatistics:
         self._gather()
         for key in sorted(self._times, key=lambda each: self._times[each].calls)[:_EVICTION_COUNT]:
             self._times.pop(key).close()
-        self._clear_text_cache()
-
-    def _clear_text_cache(self) -> None:
-        for known in self._known.values():
-            known.clear()
+        self._known.clear()
 
     def _gather(self) -> None:
         for times in self._times.values():
@@ -213,4 +202,4 @@ class StatementStatistics:
         for key, times in list(self._times.items()):
             if role in (0, key.role) and database in (0, key.database) and number in (0, times.query_id):
                 self._times.pop(key).close()
-        self._clear_text_cache()
+        self._known.clear()

@@ -36,6 +36,7 @@ from journal.event import Proposal, Verdict, WriteKind
 from storage.catalog.objects import Role
 from storage.encoding import keys
 from storage.encoding.messages import PRESENCE_STORAGE_ID
+from storage.store import all_pairs
 
 if TYPE_CHECKING:
     from frontend.transaction.meter import Meter
@@ -446,7 +447,6 @@ class Usage:
         """Yield (hour, node ID, encoded record) from the journal, in that order."""
         view = self._view
         scan = view.store.scan(_PREFIX + _HOUR_AND_NODE.pack(first_hour, 0), keys.successor(_PREFIX), view.snapshot)
-        while not scan.done:
-            for key, data in scan.fetch(16):
-                hour, node = _HOUR_AND_NODE.unpack_from(key, len(_PREFIX))
-                yield hour, node, data
+        for key, data in all_pairs(scan, 16):
+            hour, node = _HOUR_AND_NODE.unpack_from(key, len(_PREFIX))
+            yield hour, node, data

@@ -89,7 +89,7 @@ def value_converter(type_oid: int, mapping: Mapping, catalog: Catalog) -> Conver
     if type_oid in _AS_THEY_ARE:
         return None
     if type_oid in (oids.JSON, oids.JSONB):
-        return _json if mapping is Mapping.PLAIN else _text
+        return _json if mapping is Mapping.PLAIN else str
     own = (_PLAIN if mapping is Mapping.PLAIN else _DSQL if mapping is Mapping.DSQL else _DEBEZIUM).get(type_oid)
     if own is not None:
         return own
@@ -108,10 +108,6 @@ def _list_converter(element: Converter) -> Converter:
 
 
 # ── Converters by type ───────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _text(value: Any) -> str:
-    return str(value)
 
 
 def _json(value: str) -> msgspec.Raw:

@@ -8,17 +8,19 @@ Text that does not start with a replication command is SQL, which a replication 
 
 from __future__ import annotations
 
+import re
 import string
-from typing import Literal, NamedTuple, NoReturn
+from typing import Literal, NamedTuple, NoReturn, cast
 
 from frontend.errors import SqlError, unsupported
 
+TokenKind = Literal["word", "name", "string", "character", "end"]
 SnapshotUse = Literal["export", "use", "nothing"]
 
 NAME_BYTES_MAX = 63
 CHARACTERS_MAX = 64 << 10
 """The longest command or list of publications. The parser cannot be preempted."""
-_WORD = frozenset(string.ascii_letters + string.digits + "_$")
+_TOKEN = re.compile(r"""(?P<name>(?:"[^"]*")+)|(?P<string>(?:'[^']*')+)|(?P<word>[A-Za-z0-9_$]+)|(?P<character>\S)""")
 _HEXADECIMAL = frozenset(string.hexdigits)
 _COMMANDS = frozenset(
     {
@@ -68,44 +70,22 @@ ReplicationCommand = IdentifySystem | ReadSlot | CreateSlot | DropSlot | StartRe
 class Token(NamedTuple):
     """A token of a replication command. For quoted names and strings, `value` excludes the quotes."""
 
-    kind: Literal["word", "name", "string", "character", "end"]
+    kind: TokenKind
     value: str
 
 
 def tokens_of(text: str) -> list[Token]:
     """Split `text` into tokens, ending with an "end" token. Raise SqlError 42601 for an unterminated quote."""
     found: list[Token] = []
-    place, end = 0, len(text)
-    while place < end:
-        character = text[place]
-        if character.isspace():
-            place += 1
-        elif character in "\"'":
-            value, place = _quoted(text, place)
-            found.append(Token("name" if character == '"' else "string", value))
-        elif character in _WORD:
-            begin = place
-            while place < end and text[place] in _WORD:
-                place += 1
-            found.append(Token("word", text[begin:place]))
-        else:
-            found.append(Token("character", character))
-            place += 1
+    for match in _TOKEN.finditer(text):
+        value = match[0]
+        if value in ("'", '"'):
+            raise SqlError("42601", "unterminated quoted string in a replication command")
+        if match.lastgroup in ("name", "string"):
+            value = value[1:-1].replace(value[0] * 2, value[0])
+        found.append(Token(cast("TokenKind", match.lastgroup), value))
     found.append(Token("end", ""))
     return found
-
-
-def _quoted(text: str, begin: int) -> tuple[str, int]:
-    """Read the quoted text that starts at `begin`. Return (unescaped content, offset after the closing quote)."""
-    quote, pieces, place = text[begin], [], begin + 1
-    while True:
-        closing = text.find(quote, place)
-        if closing < 0:
-            raise SqlError("42601", "unterminated quoted string in a replication command")
-        pieces.append(text[place:closing])
-        if not text.startswith(quote, closing + 1):
-            return quote.join(pieces), closing + 1
-        place = closing + 2
 
 
 def is_command(text: str) -> bool:
@@ -182,7 +162,7 @@ class _Reader:
             command = self._start()
         else:
             raise unsupported(word)
-        self._accept_character(";")
+        self._accept(";")
         if self._next.kind != "end":
             self._fail()
         return command
@@ -195,7 +175,7 @@ class _Reader:
         self._expect("LOGICAL")
         plugin = self._name()
         options: list[tuple[str, str | None]] = []
-        if self._accept_character("("):
+        if self._accept("("):
             options = self._options(("string", "word", "name"))
         else:
             while self._next.kind == "word":
@@ -213,9 +193,9 @@ class _Reader:
             raise SqlError("55000", "cannot use a logical replication slot for physical replication")
         self._expect("LOGICAL")
         high = self._half_lsn()
-        self._expect_character("/")
+        self._expect("/")
         lsn = high << 32 | self._half_lsn()
-        return StartReplication(name, lsn, self._options(("string",)) if self._accept_character("(") else [])
+        return StartReplication(name, lsn, self._options(("string",)) if self._accept("(") else [])
 
     def _half_lsn(self) -> int:
         digits = self._take().value
@@ -229,9 +209,9 @@ class _Reader:
         while True:
             name = self._name()
             options.append((name, self._take().value if self._next.kind in kinds else None))
-            if self._accept_character(")"):
+            if self._accept(")"):
                 return options
-            self._expect_character(",")
+            self._expect(",")
 
     # ── tokens ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -253,23 +233,13 @@ class _Reader:
         return name_of(token)
 
     def _accept(self, word: str) -> bool:
-        if self._next != Token("word", word):
-            return False
-        self._place += 1
-        return True
-
-    def _accept_character(self, character: str) -> bool:
-        if self._next != Token("character", character):
+        if self._next != Token("word" if word.isalpha() else "character", word):
             return False
         self._place += 1
         return True
 
     def _expect(self, word: str) -> None:
         if not self._accept(word):
-            self._fail()
-
-    def _expect_character(self, character: str) -> None:
-        if not self._accept_character(character):
             self._fail()
 
     def _fail(self) -> NoReturn:

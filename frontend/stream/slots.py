@@ -36,6 +36,7 @@ from journal.log.timelines import Timelines
 from storage.catalog.objects import DATABASE_OID
 from storage.encoding import keys
 from storage.encoding.messages import SLOTS_STORAGE_ID
+from storage.store import all_pairs
 from storage.view import StorageView
 
 if TYPE_CHECKING:
@@ -215,10 +216,7 @@ class Slots:
     def _rows(self) -> list[Slot]:
         view = self._node.view
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
-        found = []
-        while not scan.done:
-            found += [decode_slot(value, self._node.timelines) for _, value in scan.fetch(SLOTS_MAX)]
-        return found
+        return [decode_slot(value, self._node.timelines) for _, value in all_pairs(scan)]
 
     def find(self, name: str) -> Slot | None:
         """Return the slot with this name, or None."""
@@ -449,12 +447,17 @@ class Slots:
 
     # ── Cleanup after ended sessions ─────────────────────────────────────────────────────────────────────────────────
 
-    def disown(self, slot: Slot, done: Done) -> None:
-        """Release a slot whose session has ended, or drop it if it is temporary."""
-        if slot.is_temporary:
-            self.change(slot.name, lambda before: None if before == slot else before, done)
-        else:
-            self.change(slot.name, partial(_released, slot.node, slot.pid, 0), done)
+    def disown(self, slot: Slot) -> None:
+        """Release a slot whose session has ended, or drop it if it is temporary. A later call retries a failure."""
+
+        def make(before: Slot | None) -> Slot | None:
+            if slot.is_temporary:
+                return None if before == slot else before
+            return _released(slot.node, slot.pid, 0, before)
+
+        if slot.name not in self._cleaning:
+            self._cleaning.add(slot.name)
+            self.change(slot.name, make, lambda _: self._cleaning.discard(slot.name))
 
     def clean_up(self) -> None:
         """Release the slots that ended sessions of this node still own. Called once per second.
@@ -469,23 +472,14 @@ class Slots:
             name = slot.name
             if slot.database not in self._node.view.catalogs.by_database:
                 self.change(name, lambda _: None, lambda _: None)  # its database was dropped
-                continue
-            if slot.node != self._node.node_id or not slot.is_active or name in self._cleaning:
-                continue
-            if self.held.get(name) != slot.pid:
-                self._cleaning.add(name)
-                self.disown(slot, partial(self._cleanup_done, name))
+            elif slot.node == self._node.node_id and slot.is_active and self.held.get(name) != slot.pid:
+                self.disown(slot)
 
     def disown_all(self, has_left: Callable[[int], bool]) -> None:
         """Release the slots of the nodes that will never return, and so cannot do it themselves."""
         for slot in self._rows():
-            if slot.is_active and slot.name not in self._cleaning and has_left(slot.node):
-                self._cleaning.add(slot.name)
-                self.disown(slot, partial(self._cleanup_done, slot.name))
-
-    def _cleanup_done(self, name: str, result: SqlError | Verdict) -> None:
-        """Finish a cleanup attempt. If it failed for lack of a quorum, the next `clean_up` retries it."""
-        self._cleaning.discard(name)
+            if slot.is_active and has_left(slot.node):
+                self.disown(slot)
 
 
 def _released(node: int, pid: int, lsn: int, before: Slot | None) -> Slot | None:

@@ -22,6 +22,7 @@ import msgspec
 from frontend.errors import SqlError
 from storage.encoding import keys
 from storage.encoding.messages import SLOTS_STORAGE_ID
+from storage.store import all_pairs
 from storage.view import StorageView
 
 PLUGIN = "webhook"
@@ -90,10 +91,7 @@ def failures_of(view: StorageView, name: str = "") -> list[Failure]:
     """Return the failures of one webhook, oldest first, or those of all webhooks if `name` is empty."""
     prefix = failures_prefix(name)
     scan = view.store.scan(prefix, keys.successor(prefix), view.snapshot)
-    found: list[Failure] = []
-    while not scan.done:
-        found += [decode_failure(value) for _, value in scan.fetch(FAILURES_MAX)]
-    return found
+    return [decode_failure(value) for _, value in all_pairs(scan)]
 
 
 def failure_key(failure: Failure) -> bytes:

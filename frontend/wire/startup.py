@@ -79,12 +79,12 @@ class StartupHandler(asyncio.Protocol):
 
     _is_private = False  # see `Caller`
     _peer: tuple[str | None, int]
+    _transport: asyncio.Transport  # from `connection_made` on
 
     def __init__(self, listener: Endpoint, hello: bytes = b"", *, is_direct: bool = False) -> None:
         self._listener = listener
         self._hello = hello
         self._loop = asyncio.get_running_loop()
-        self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
         self._direct = is_direct
         # Each encryption request is answered once. After a refusal the other may be tried; after TLS, neither.
@@ -124,7 +124,6 @@ class StartupHandler(asyncio.Protocol):
         if self._done:
             return
         if data[0] == FIRST_BYTE if self._channel is None else not self._channel.established:
-            assert self._transport is not None
             self._transport.pause_reading()
             self._listener.handshakes.add(partial(self._shake_hands, data))
         else:
@@ -132,7 +131,6 @@ class StartupHandler(asyncio.Protocol):
 
     def _shake_hands(self, data: bytes) -> None:
         if not self._done:
-            assert self._transport is not None
             self._transport.resume_reading()
             self._receive(data)
 
@@ -155,8 +153,7 @@ class StartupHandler(asyncio.Protocol):
         self._deadline.cancel()
         if self._proof is not None:
             self._proof.cancel()
-        if self._transport is not None:
-            self._listener.pending_connections.leave(self._transport)
+        self._listener.pending_connections.leave(self._transport)
 
     def _nothing_answered(self) -> bool:
         return self._startup is None and not (self._ssl_answered or self._gss_answered)
@@ -164,12 +161,10 @@ class StartupHandler(asyncio.Protocol):
     # --- internals ------------------------------------------------------------------------------------------------
 
     def _write(self, data: bytes) -> None:
-        assert self._transport is not None
         if data:
             self._transport.write(data if self._channel is None else self._channel.encrypt(data))
 
     def _close(self) -> None:
-        assert self._transport is not None
         self._done = True
         if self._channel is not None:
             self._transport.write(self._channel.close_notify())
@@ -214,12 +209,10 @@ class StartupHandler(asyncio.Protocol):
                 self._password_message(body)
         if self._waits and self._buffer and not self._done:
             # Reading continues during a wait, so that a disconnect is noticed, until the client sends more input.
-            assert self._transport is not None
             self._transport.pause_reading()
 
     def _advanced(self) -> None:
         """Record that the connection has made progress, so that it does not count as silent."""
-        assert self._transport is not None
         self._listener.pending_connections.advance(self._transport)
 
     def _take_packet(self) -> bytes | None:
@@ -276,7 +269,6 @@ class StartupHandler(asyncio.Protocol):
     def _decrypt(self, data: bytes) -> bytes:
         channel = self._channel
         assert channel is not None
-        assert self._transport is not None
         try:
             plaintext = channel.receive(data)
         except ssl.SSLError as error:
@@ -296,13 +288,11 @@ class StartupHandler(asyncio.Protocol):
         return plaintext
 
     def _socket(self) -> socket.socket:
-        assert self._transport is not None
         connected: socket.socket = self._transport.get_extra_info("socket")
         return connected
 
     def _find_peer(self) -> tuple[str | None, int] | None:
         """Return the client's (address, port), which is (None, -1) on a Unix socket, or None if that is unknown."""
-        assert self._transport is not None
         peer = self._transport.get_extra_info("peername")
         if isinstance(peer, tuple):
             return peer[0], peer[1]
@@ -355,9 +345,8 @@ class StartupHandler(asyncio.Protocol):
             )
 
     def _startup_message(self, code: int, packet: bytes) -> None:
-        if (
-            self._listener.draining
-        ):  # checked here, not at accept: libpq shows errors only after its SSL request has been answered
+        # This is not checked at accept, because libpq shows errors only after its SSL request has been answered.
+        if self._listener.draining:
             raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
         major, minor = code >> 16, code & 0xFFFF
         if major != 3:
@@ -402,7 +391,7 @@ class StartupHandler(asyncio.Protocol):
             client_certificate=tls.certificate if tls is not None else None,
             authentication=self._rule.method,
         )
-        if self._listener.awaits_roles(self._startup, self._roles_known):
+        if self._listener.awaits_roles(self._startup, partial(self._resume, self._choose_again)):
             self._waits = True
         else:
             self._begin_authentication(self._startup, self._rule)
@@ -411,7 +400,6 @@ class StartupHandler(asyncio.Protocol):
         """End a wait: run `step`, then process the input that is already buffered."""
         if self._done:
             return
-        assert self._transport is not None
         self._advanced()
         self._waits = False
         self._transport.resume_reading()
@@ -421,14 +409,8 @@ class StartupHandler(asyncio.Protocol):
         except SqlError as error:
             self._refuse(error)
 
-    def _roles_known(self) -> None:
-        """Continue once this node's role data is as current as it can get.
-
-        The rule is selected again, because it may depend on role membership.
-        """
-        self._resume(self._choose_again)
-
     def _choose_again(self) -> None:
+        """Select the rule again with current role data, because it may depend on role membership."""
         assert self._startup is not None
         assert self._caller is not None
         self._rule = self._listener.admission.rule_for(self._caller)
@@ -527,7 +509,6 @@ class StartupHandler(asyncio.Protocol):
     def _authenticated(self) -> None:
         """Hand the transport over to a `PostgresConnection`."""
         assert self._startup is not None
-        assert self._transport is not None
         if self._startup.is_revoked():  # The client decides how long the exchange takes.
             raise scram.password_failure(self._startup.user)
         self._done = True

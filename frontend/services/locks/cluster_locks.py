@@ -45,6 +45,7 @@ from frontend.transaction.proposer import Proposer
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
 from storage.encoding import keys
 from storage.encoding.messages import LOCKS_STORAGE_ID
+from storage.store import all_pairs
 
 if TYPE_CHECKING:
     from journal.event import Event
@@ -150,11 +151,10 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
         view = self._view
         scan = view.store.scan(_TICKETS, keys.successor(_TICKETS), view.snapshot)
         found = []
-        while not scan.done:
-            for key, value in scan.fetch(1000):
-                version = view.store.get_version(key, view.snapshot)
-                assert version is not None
-                found.append(_ticket_of(key, value, version[0]))
+        for key, value in all_pairs(scan):
+            version = view.store.get_version(key, view.snapshot)
+            assert version is not None
+            found.append(_ticket_of(key, value, version[0]))
         return sorted(found, key=lambda ticket: (ticket.version, ticket.number))
 
     def _follow(self) -> None:

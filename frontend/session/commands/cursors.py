@@ -83,24 +83,13 @@ def _check_locking(node: ast.DeclareCursor, query: ast.Statement) -> None:
     """Reject the options that PostgreSQL does not allow on a cursor that locks rows."""
     locking = query.locking if isinstance(query, ast.Select) else []
     clause = f"FOR {locking[0].strength.upper()}" if locking else "FOR UPDATE"
-    if node.hold:
-        raise SqlError(
-            "0A000",
-            f"DECLARE CURSOR WITH HOLD ... {clause} is not supported",
-            detail="Holdable cursors must be READ ONLY.",
-        )
-    if node.scroll:
-        raise SqlError(
-            "0A000",
-            f"DECLARE SCROLL CURSOR ... {clause} is not supported",
-            detail="Scrollable cursors must be READ ONLY.",
-        )
-    if node.insensitive:
-        raise SqlError(
-            "42P11",
-            f"DECLARE INSENSITIVE CURSOR ... {clause} is not valid",
-            detail="Insensitive cursors must be READ ONLY.",
-        )
+    for is_given, sqlstate, message, kind in (
+        (node.hold, "0A000", f"DECLARE CURSOR WITH HOLD ... {clause} is not supported", "Holdable"),
+        (node.scroll, "0A000", f"DECLARE SCROLL CURSOR ... {clause} is not supported", "Scrollable"),
+        (node.insensitive, "42P11", f"DECLARE INSENSITIVE CURSOR ... {clause} is not valid", "Insensitive"),
+    ):
+        if is_given:
+            raise SqlError(sqlstate, message, detail=f"{kind} cursors must be READ ONLY.")
 
 
 def _keep(portal: Portal, wanted: int) -> Generator[Signal, None, None]:
@@ -196,8 +185,6 @@ def _scroll(portal: Portal, direction: str, count: int | None) -> Generator[Sign
     if direction == "forward":
         direction, count = "backward", -(count or 0)
     if direction == "backward":
-        if count is not None and count < 0:
-            return (yield from _forward(portal, -count))
         if count == 0:
             return kept.between(portal.place - 1, portal.place) if portal.place else []
         here = min(portal.place, kept.total + 1)

@@ -104,7 +104,8 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         yield from client.throttle.wait()
     result: CommandResult
     if (handler := HANDLERS.get(type(node))) is not None:
-        result = yield from handler(client, node, arguments)
+        begun = handler(client, node, arguments)
+        result = begun if isinstance(begun, CommandResult) else (yield from begun)
     elif isinstance(node, concurrent_index.Concurrent) and node.concurrently:
         result = CommandResult((yield from concurrent_index.run(client, node, arguments)))
     elif isinstance(node, ast.CreateIndex) and node.asynchronous and concurrent_index.must_defer(client, node):
@@ -185,18 +186,6 @@ def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int])
 
 
 # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _plain(
-    step: Callable[[Client, Any, Arguments], CommandResult],
-) -> Callable[[Client, Any, Arguments], Steps]:
-    """Wrap a handler that completes without yielding, so that it can run as a task."""
-
-    def steps(client: Client, node: Any, arguments: Arguments) -> Steps:
-        return step(client, node, arguments)
-        yield TICK
-
-    return steps
 
 
 def _set(client: Client, node: ast.Set, arguments: Arguments) -> CommandResult:
@@ -408,8 +397,7 @@ def _deallocate(client: Client, node: ast.Deallocate, arguments: Arguments) -> C
 
 
 def _transaction(client: Client, node: ast.Transaction, arguments: Arguments) -> Steps:
-    tag = yield from transactions.run(client, node)
-    return CommandResult(tag)
+    return CommandResult((yield from transactions.run(client, node)))
 
 
 def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> Steps:
@@ -494,13 +482,6 @@ def _require_lock(client: Client, mode: str, relation: Relation, role: int | Non
         raise denied(object_kind(relation), relation.name)
 
 
-def _refuse(feature: str) -> Callable[[Client, Any, Arguments], Steps]:
-    def refuse(client: Client, node: Any, arguments: Arguments) -> CommandResult:
-        raise unsupported(feature)
-
-    return _plain(refuse)
-
-
 def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
     """Run CALL. As in Aurora DSQL, the result of sys.wait_for_job for a failed job is false and not an error."""
     if not ast.is_job_wait(node):
@@ -552,26 +533,26 @@ def _checkpoint(client: Client, node: ast.Checkpoint, arguments: Arguments) -> C
     return CommandResult("CHECKPOINT")
 
 
-HANDLERS: dict[type[ast.Statement], Callable[[Client, Any, Arguments], Steps]] = {
-    ast.Set: _plain(_set),
+HANDLERS: dict[type[ast.Statement], Callable[[Client, Any, Arguments], CommandResult | Steps]] = {
+    ast.Set: _set,
     ast.SetTransaction: _set_transaction,
     ast.SetConstraints: _set_constraints,
-    ast.Reset: _plain(_reset),
-    ast.Show: _plain(_show),
+    ast.Reset: _reset,
+    ast.Show: _show,
     ast.Discard: _discard,
-    ast.Prepare: _plain(_prepare),
+    ast.Prepare: _prepare,
     ast.Execute: _execute,
-    ast.Deallocate: _plain(_deallocate),
+    ast.Deallocate: _deallocate,
     ast.Transaction: _transaction,
     ast.DeclareCursor: _declare,
     ast.Fetch: _fetch,
-    ast.CloseCursor: _plain(_close),
+    ast.CloseCursor: _close,
     ast.Explain: _explain,
     ast.Lock: _lock,
-    ast.Listen: _plain(_listen),
-    ast.Notify: _plain(_notify),
-    ast.Unlisten: _plain(_unlisten),
-    ast.Checkpoint: _plain(_checkpoint),
+    ast.Listen: _listen,
+    ast.Notify: _notify,
+    ast.Unlisten: _unlisten,
+    ast.Checkpoint: _checkpoint,
     ast.Call: _call,
     ast.Do: _do,
 }

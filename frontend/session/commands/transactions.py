@@ -12,6 +12,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.offload.tasks import TICK, Interrupted, Signal
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED, IMPLICIT
+from frontend.session.state.transaction_modes import MODES
 from frontend.sql.compiler.triggers import NO_ACTION
 from frontend.sql.parser import ast
 from frontend.wire.codec import messages
@@ -109,10 +110,8 @@ def run(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     kind = node.kind
     if kind in ("begin", "start"):
         return (yield from _begin(client, node))
-    if kind == "commit":
-        return (yield from _commit(client, node))
-    if kind == "rollback":
-        return _rollback(client, node)
+    if kind in ("commit", "rollback"):
+        return (yield from _end(client, node))
     if kind in ("prepare transaction", "commit prepared", "rollback prepared"):
         raise unsupported(kind.upper())
     _require_block(client, node)
@@ -144,45 +143,23 @@ def _begin(client: Client, node: ast.Transaction) -> Generator[Signal, None, str
     return tag
 
 
-def _commit(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
-    modes = _chained_modes(client) if node.chain else None
-    if node.chain and not client.block.state.in_block:
-        raise SqlError("25P01", "COMMIT AND CHAIN can only be used in transaction blocks")
-    if client.block.state is FAILED:
-        client.block.rollback()
-        tag = "ROLLBACK"
-    else:
-        if not client.block.state.in_block:
-            client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
-        client.block.move("commit")
-        yield from client.runner.commit()
-        tag = "COMMIT"
-    client.block.move("explicit end")
-    if modes is not None:
-        client.block.begin(mode_settings(modes))
-    return tag
-
-
-def _rollback(client: Client, node: ast.Transaction) -> str:
-    modes = _chained_modes(client) if node.chain else None
-    if not client.block.state.in_block:
+def _end(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
+    block = client.block
+    modes = [(name, client.settings.show(name)[1]) for name in MODES] if node.chain else []
+    if not block.state.in_block:
         if node.chain:
-            raise SqlError("25P01", "ROLLBACK AND CHAIN can only be used in transaction blocks")
+            raise SqlError("25P01", f"{node.kind.upper()} AND CHAIN can only be used in transaction blocks")
         client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
-    client.block.rollback()
-    client.block.move("explicit end")
-    if modes is not None:
-        client.block.begin(mode_settings(modes))
-    return "ROLLBACK"
-
-
-def _chained_modes(client: Client) -> ast.TransactionModes:
-    settings = client.settings
-    return ast.TransactionModes(
-        isolation=settings.get("transaction_isolation"),
-        read_only=settings.get("transaction_read_only") == "on",
-        deferrable=settings.get("transaction_deferrable") == "on",
-    )
+    commits = node.kind == "commit" and block.state is not FAILED
+    if commits:
+        block.move("commit")
+        yield from client.runner.commit()
+    else:
+        block.rollback()
+    block.move("explicit end")
+    if node.chain:
+        block.begin(modes)
+    return "COMMIT" if commits else "ROLLBACK"
 
 
 def _require_block(client: Client, node: ast.Transaction) -> None:

@@ -100,27 +100,18 @@ class PreparedBatch:
         self.counts_rows = False
         self.timings: StatementTimings | None = None
 
-    def take_plan(
-        self,
-        planned: PlannedStatement,
-        read: BindReader,
-        formats: tuple[int, ...],
-        encode: RowEncoder | None,
-        settings_version: int,
-        catalog: Catalog,
-        authority: Catalog,
-    ) -> None:
+    def take_plan(self, client: Client, planned: PlannedStatement, read: BindReader, formats: tuple[int, ...]) -> None:
         """Store a plan and precompute the replies needed to run it."""
         self.planned = planned
         self.read = read
         self.formats = formats
-        self.encode = encode
-        self.settings_version = settings_version
-        self.catalog = catalog
-        self.authority = authority
+        self.encode = client.replies.encoder(planned.columns, formats, planned) if planned.returns_rows else None
+        self.settings_version = client.settings.version
+        self.catalog = client.block.catalog
+        self.authority = client.block.authority
         self.described = messages.BIND_COMPLETE + planned.description(formats)
-        self.run = planned.compiled.run_inline
         self.is_short = not planned.compiled.inline
+        self.run = partial(client.runner.run_short, planned) if self.is_short else planned.compiled.run_inline
         self.relations = planned.relations
         self.has_side_effects = planned.has_side_effects
         self.tags = _tags(planned.tag)
@@ -181,17 +172,9 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
         if planned.columns:
             formats = expand_formats(bind.result_formats, len(planned.columns), "result")
         read = bind_reader(client.statements.decoders(prepared, bind.parameter_formats), tail)
-        batch.take_plan(
-            planned,
-            read if prepared.lists is None else partial(_read_lists, read, prepared.lists),
-            formats,
-            client.replies.encoder(planned.columns, formats, planned) if planned.returns_rows else None,
-            client.settings.version,
-            client.block.catalog,
-            client.block.authority,
-        )
-        if batch.is_short:
-            batch.run = partial(client.runner.run_short, planned)
+        if prepared.lists is not None:
+            read = partial(_read_lists, read, prepared.lists)
+        batch.take_plan(client, planned, read, formats)
     batches.put(head, batch)
     return batch
 

@@ -567,7 +567,7 @@ class Session(Client):
         if self.block.must_plan_again and isinstance(prepared.node, PLANNABLE):
             self.block.advance_snapshot()
         if isinstance(prepared.node, ast.AsOfQuery):
-            self.context.begin_statement(self.block.state.in_block or self.block.transaction is not None)
+            self._begin_message()
             self.tasks.start(
                 self._bind_as_of(prepared, prepared.node, portal, parameter_formats, parameters, result_formats)
             )

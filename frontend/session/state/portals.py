@@ -8,6 +8,7 @@ exceed `work_mem`.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from sys import getsizeof
 from typing import TYPE_CHECKING, Any
@@ -42,6 +43,7 @@ BATCH_ROWS = 1000
 PORTALS_MAX = 1000
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Portal:
     """A portal or cursor.
 
@@ -69,48 +71,32 @@ class Portal:
         tag: The command tag of a utility statement that returned rows.
     """
 
-    __slots__ = (
-        "at_end", "basis", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held",
-        "held_bytes", "held_elsewhere", "held_values", "hold", "iterator", "kept", "level", "name", "parameters",
-        "place", "planned", "prepared", "rows", "scroll", "sql", "state", "tag",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        name: str,
-        prepared: PreparedStatement | None,
-        planned: PlannedStatement | None,
-        parameters: Sequence[Any],
-        formats: tuple[int, ...],
-        columns: Sequence[Column],
-        basis: Basis | None = None,
-    ) -> None:
-        self.name = name
-        self.prepared = prepared
-        self.planned = planned
-        self.basis = basis
-        self.parameters = parameters
-        self.formats = formats
-        self.columns = columns
-        self.state: ExecutionState | None = None
-        self.iterator: Iterator[Any] | None = None
-        self.rows: Rows = []
-        self.exhausted = False
-        self.finished = False
-        self.hold = False
-        self.scroll = False
-        self.kept: SpilledRows | None = None
-        self.place = 0
-        self.at_end = False
-        self.sql = ""
-        self.created_us = 0
-        self.held = False
-        self.level = 0
-        self.failed = False
-        self.held_bytes = 0
-        self.held_values: set[int] = set()
-        self.held_elsewhere: Callable[[], tuple[int, int]] = lambda: (0, 0)
-        self.tag = ""
+    name: str
+    prepared: PreparedStatement | None
+    planned: PlannedStatement | None
+    parameters: Sequence[Any]
+    formats: tuple[int, ...]
+    columns: Sequence[Column]
+    basis: Basis | None = None
+    state: ExecutionState | None = None
+    iterator: Iterator[Any] | None = None
+    rows: Rows = field(default_factory=list)
+    exhausted: bool = False
+    finished: bool = False
+    hold: bool = False
+    scroll: bool = False
+    kept: SpilledRows | None = None
+    place: int = 0
+    at_end: bool = False
+    sql: str = ""
+    created_us: int = 0
+    held: bool = False
+    level: int = 0
+    failed: bool = False
+    held_bytes: int = 0
+    held_values: set[int] = field(default_factory=set)
+    held_elsewhere: Callable[[], tuple[int, int]] = lambda: (0, 0)
+    tag: str = ""
 
     @property
     def has_rows(self) -> bool:

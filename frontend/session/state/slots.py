@@ -189,4 +189,4 @@ class SessionSlots:
         slot = self.slots.find(name)
         self.slots.held.pop(name, None)
         if slot is not None:
-            self.slots.disown(slot, lambda _: None)
+            self.slots.disown(slot)

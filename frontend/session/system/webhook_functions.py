@@ -22,7 +22,6 @@ from frontend.stream.changes import TableName
 from frontend.stream.selection import parse_tables
 from frontend.stream.slots import Slot, decode_slot, duplicate_slot_error, encode_slot, guard_key, lost, slot_key
 from frontend.stream.webhooks import (
-    FAILURES_MAX,
     PLUGIN,
     Failure,
     Webhook,
@@ -41,6 +40,7 @@ from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import DELETE, INSERT, UNCHECKED, UPDATE
 from storage.catalog.objects import Table
 from storage.encoding import keys
+from storage.store import all_pairs
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
@@ -179,9 +179,7 @@ def _failures(transaction: Transaction, name: str) -> list[Failure]:
 
 
 def _values(transaction: Transaction, prefix: bytes) -> Iterator[bytes]:
-    scan = transaction.scan(prefix, keys.successor(prefix))
-    while not scan.done:
-        yield from [value for _, value in scan.fetch(FAILURES_MAX)]
+    return (value for _, value in all_pairs(transaction.scan(prefix, keys.successor(prefix))))
 
 
 # ── listing ───────────────────────────────────────────────────────────────────────────────────────────────────────────

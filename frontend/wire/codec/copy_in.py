@@ -134,14 +134,11 @@ class _LineDecoder:
         self._retry_bytes = 0  # retry an incomplete multi-line record only once the buffer has doubled
         self._first_line = 1
         self._lines_before = 0  # physical lines before the batch
-        self._places: list[_Place] | None = (
-            None  # one per row of the batch; None: rows are the lines of `_plain_text`, numbered from `_first_line`
-        )
+        # One per row of the batch. With None, the rows are the lines of `_plain_text`, numbered from `_first_line`.
+        self._places: list[_Place] | None = None
         self._plain_text = ""
-        self._failed_line: tuple[int, str | None] = (
-            0,  # 0: the current incomplete line
-            None,  # None: the end of the line could not be determined
-        )
+        # (number, or 0 for the current incomplete line; text, or None if its end could not be determined)
+        self._failed_line: tuple[int, str | None] = 0, None
 
     def error_context(
         self,
@@ -173,12 +170,7 @@ class _LineDecoder:
             self._keep(data)
             return []
         self._retry_bytes = 0
-        if self._chunks:
-            complete = b"".join((*self._chunks, data[:cut]))
-            self._chunks.clear()
-            self._chunk_bytes = 0
-        else:
-            complete = data[:cut]
+        complete = self._take_chunks(data[:cut])
         if cut + 1 < len(data):
             self._keep(data[cut + 1 :])
         return self._lines(complete)
@@ -211,8 +203,8 @@ class _LineDecoder:
         self._places = places
         return rows
 
-    def _take_chunks(self) -> bytes:
-        joined = b"".join(self._chunks)
+    def _take_chunks(self, *more: bytes) -> bytes:
+        joined = b"".join((*self._chunks, *more))
         self._chunks.clear()
         self._chunk_bytes = 0
         return joined
@@ -229,9 +221,7 @@ class _LineDecoder:
         if b"\n" not in data and b"\r" not in data and not after_return:
             self._keep(data)
             return []
-        joined = b"".join((*self._chunks, data))
-        self._chunks.clear()
-        self._chunk_bytes = 0
+        joined = self._take_chunks(data)
         position = self._first_end_of_line(joined)
         if position < 0 or (joined[position] == 13 and position + 1 == len(joined)):
             self._keep(joined)
@@ -253,12 +243,8 @@ class _LineDecoder:
 
     def _push_back(self, text: str) -> None:
         """Push back an incomplete multi-line record from the end of the batch, ahead of the buffered input."""
-        data = text.encode()
-        self._chunks.insert(0, data)
-        self._chunk_bytes += len(data)
+        self._keep(text.encode() + self._take_chunks())
         self._retry_bytes = 2 * self._chunk_bytes
-        if self._chunk_bytes > LINE_BYTES_MAX:
-            raise SqlError("54000", f"a line of the COPY data is longer than {LINE_BYTES_MAX} bytes")
 
     def _lines(self, complete: bytes, last: bool = False) -> Sequence[_TextRow]:
         """Decode complete lines into rows. The last line is passed without its terminator."""
@@ -286,23 +272,13 @@ class _LineDecoder:
         """Consume the header line. With HEADER MATCH, compare it with the column names as PostgreSQL does."""
         if self._header == "match":
             if len(fields) != len(self.columns):
-                raise self._fail_at(
-                    1,
-                    line,
-                    bad_data(f"wrong number of fields in header line: got {len(fields)}, expected {len(self.columns)}"),
-                )
+                message = f"wrong number of fields in header line: got {len(fields)}, expected {len(self.columns)}"
+                raise self._fail_at(1, line, bad_data(message))
             for number, (field, name) in enumerate(zip(fields, self.columns, strict=True), 1):
-                if field is None:
-                    error = bad_data(
-                        f'column name mismatch in header line field {number}: got null value ("{self.null}"), '
-                        f'expected "{name}"'
-                    )
-                    raise self._fail_at(1, line, error)
                 if field != name:
-                    error = bad_data(
-                        f'column name mismatch in header line field {number}: got "{field}", expected "{name}"'
-                    )
-                    raise self._fail_at(1, line, error)
+                    got = f'null value ("{self.null}")' if field is None else f'"{field}"'
+                    message = f'column name mismatch in header line field {number}: got {got}, expected "{name}"'
+                    raise self._fail_at(1, line, bad_data(message))
         self._header = "none"
         self.default = self._options_default
 

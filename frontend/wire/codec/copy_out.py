@@ -20,6 +20,7 @@ from struct import Struct
 from typing import Protocol, TypeVar
 
 from frontend.wire.codec.copy_options import BINARY_SIGNATURE, CopyOptions
+from frontend.wire.codec.messages import copy_data
 from frontend.wire.codec.row_encoder import ALL
 
 _FieldIn = TypeVar("_FieldIn", contravariant=True)
@@ -50,10 +51,6 @@ class Encoder(Protocol[_FieldIn]):
 def make_text_encoder(options: CopyOptions, columns: Sequence[str]) -> Encoder[str]:
     """Build the encoder for resolved options whose format is text or CSV."""
     return CsvEncoder(options, columns) if options.format == "csv" else TextEncoder(options, columns)
-
-
-def _message(data: bytes) -> bytes:
-    return _HEADER(b"d", len(data) + 4) + data
 
 
 _SHORT = 4096
@@ -166,7 +163,7 @@ class CsvEncoder:
         if not self.header:
             return b""
         line = self.delimiter.join(self._field(name, False) for name in self.columns)
-        return _message(line.encode() + b"\n")
+        return copy_data(line.encode() + b"\n")
 
     def rows(self, rows: Iterable[Sequence[str | None]], bytes_max: int = ALL) -> bytes:
         parts: list[bytes] = []
@@ -223,7 +220,7 @@ class BinaryEncoder:
                 else:
                     parts.append(_INT32(len(field)))
                     parts.append(field)
-            message = _message(b"".join(parts))
+            message = copy_data(b"".join(parts))
             messages.append(message)
             bytes_max -= len(message)
             if bytes_max < 0:
@@ -232,4 +229,4 @@ class BinaryEncoder:
 
     def finish(self) -> bytes:
         """Return the trailer, preceded by the header if there were no rows."""
-        return _message(self._pending_header + _TRAILER)
+        return copy_data(self._pending_header + _TRAILER)

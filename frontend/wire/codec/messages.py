@@ -13,6 +13,7 @@ Hot path: `parse_bind`, `parse_execute`, `command_complete` and the constants ea
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from struct import Struct
@@ -33,6 +34,8 @@ _HEADER = Struct("!cI").pack
 _UINT16 = Struct("!H")
 _INT32 = Struct("!i")
 _COLUMN = Struct("!IhIhih").pack
+_OPTION_WORD = re.compile(r"(?:\\.?|\S)+", re.ASCII | re.DOTALL)
+_ESCAPED = re.compile(r"\\(.?)", re.DOTALL)
 _STARTUP_HEAD = Struct("!I").unpack_from
 
 
@@ -255,11 +258,7 @@ def parse_startup(packet: bytes) -> dict[str, str]:
         raise _startup_layout()
     parameters: dict[str, str] = {}
     position = 4
-    while True:
-        if position >= len(packet):
-            raise _startup_layout()
-        if packet[position] == 0:
-            break
+    while position < len(packet) and packet[position]:
         try:
             name, position = take_string(packet, position)
             value, position = take_string(packet, position)
@@ -286,27 +285,8 @@ def parse_options(options: str) -> list[tuple[str, str]]:
     Raises:
         SqlError: FATAL 42601 for an argument that is not a setting.
     """
-    words: list[str] = []
-    word: list[str] | None = None
-    escaped = False
-    for character in options:
-        if escaped:
-            escaped = False
-        elif character == "\\":
-            escaped = True
-            word = [] if word is None else word
-            continue
-        elif character in " \t\n\v\f\r":
-            if word is not None:
-                words.append("".join(word))
-                word = None
-            continue
-        word = [character] if word is None else [*word, character]
-    if word is not None:
-        words.append("".join(word))
-
     settings: list[tuple[str, str]] = []
-    remaining = iter(words)
+    remaining = (_ESCAPED.sub(r"\1", word) for word in _OPTION_WORD.findall(options))
     for argument in remaining:
         if argument == "-c":
             assignment = next(remaining, "")
@@ -412,18 +392,6 @@ def row_description(columns: Iterable[Column]) -> bytes:
 def parameter_description(type_oids: Sequence[int]) -> bytes:
     """Build a ParameterDescription message."""
     return message(b"t", Struct(f"!H{len(type_oids)}I").pack(len(type_oids), *type_oids))
-
-
-def data_row(values: Sequence[bytes | None]) -> bytes:
-    """Build a DataRow message from encoded values. For many rows of known types, use row_encoder.py."""
-    parts = [_UINT16.pack(len(values))]
-    for value in values:
-        if value is None:
-            parts.append(b"\xff\xff\xff\xff")
-        else:
-            parts.append(_INT32.pack(len(value)))
-            parts.append(value)
-    return message(b"D", b"".join(parts))
 
 
 def command_complete(tag: str) -> bytes:

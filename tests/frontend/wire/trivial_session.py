@@ -16,10 +16,11 @@ from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.wire.codec import messages
 from frontend.wire.session_contract import Connection, TransactionStatus
+from tests.frontend.wire.data_rows import data_row
 
-ONE_ROW = messages.row_description([messages.Column("?column?", 0, 0, 23, 4, -1)]) + messages.data_row([b"1"])
+ONE_ROW = messages.row_description([messages.Column("?column?", 0, 0, 23, 4, -1)]) + data_row([b"1"])
 SELECT_1 = ONE_ROW + messages.command_complete("SELECT 1")
-KILOBYTE_ROW = messages.data_row([b"x" * 1024])
+KILOBYTE_ROW = data_row([b"x" * 1024])
 
 PARAMETERS = {
     "application_name": "",
@@ -189,7 +190,7 @@ class TrivialSession:
         sql, parameters = entry
         if sql.startswith("select"):
             value = parameters[0] if parameters else b"1"
-            self.connection.send(messages.data_row([value]) + messages.command_complete("SELECT 1"))
+            self.connection.send(data_row([value]) + messages.command_complete("SELECT 1"))
         else:
             self.rest = [sql]
             self.run_rest()

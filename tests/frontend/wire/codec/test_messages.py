@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 
 from frontend.errors import SqlError
 from frontend.wire.codec import messages, row_encoder
+from tests.frontend.wire.data_rows import data_row
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
 from tests.oracle import Oracle
 
@@ -98,7 +99,7 @@ def test_backend_messages_match_the_manual() -> None:
     assert messages.command_complete("INSERT 0 1") == b"C\0\0\0\x0fINSERT 0 1\0"
     assert messages.copy_in_response(1, [1, 1]) == b"G\0\0\0\x0b\1\0\2\0\1\0\1"
     assert messages.copy_out_response(0, []) == b"H\0\0\0\x07\0\0\0"
-    assert messages.data_row([None, b"ab"]) == b"D\0\0\0\x10\0\2\xff\xff\xff\xff\0\0\0\2ab"
+    assert data_row([None, b"ab"]) == b"D\0\0\0\x10\0\2\xff\xff\xff\xff\0\0\0\2ab"
     column = messages.Column("é", 16384, 2, 1043, -1, 14, 1)
     assert messages.row_description([column])[7:] == b"\xc3\xa9\0" + struct.pack("!IhIhih", 16384, 2, 1043, -1, 14, 1)
 
@@ -197,7 +198,7 @@ def test_row_encoder_matches_data_row(data: st.DataObject, oids: list[int]) -> N
             for oid, value in zip(oids, row, strict=True)
         ]
 
-    assert encode(rows) == b"".join(messages.data_row(plain(row)) for row in rows)
+    assert encode(rows) == b"".join(data_row(plain(row)) for row in rows)
 
 
 def test_row_encoder_needs_an_encoder_for_other_types() -> None:
