@@ -26,9 +26,8 @@ class SessionSequenceFunctions:
         self._context, self._block, self._workers = context, block, workers
 
     def next_sequence_value(self, sequence_oid: int) -> int:
-        if (
-            sequence_oid not in self._context.principal.catalog.objects
-        ):  # A forked worker's node may know a later sequence.
+        # A forked worker's node may know a later sequence.
+        if sequence_oid not in self._context.principal.catalog.objects:
             raise SqlError("42P01", f"could not open relation with OID {sequence_oid}")
         self._require_sequence(sequence_oid, "Uw")
         return self.next_identity_value(sequence_oid)

@@ -143,9 +143,9 @@ def is_known_at_start(node: object, *, immutable: bool = False) -> bool:
             path = item.path.element or item.path
             if path.method == "domain":  # a domain's CHECK may call any function
                 return False
-            if path.method == "io" and path.target >= FIRST_USER_OID and not holds_labels(path.target):
-                return False  # the type may contain a domain
-            function = registry.SCALARS.get(path.signature or "")
-            if immutable and (path.method == "io" or (function is not None and function.context)):
+            if path.method == "io":  # the input of a user-defined type may check a domain too
+                if immutable or (path.target >= FIRST_USER_OID and not holds_labels(path.target)):
+                    return False
+            elif immutable and (function := registry.SCALARS.get(path.signature or "")) and function.context:
                 return False
     return True

@@ -436,9 +436,8 @@ def lastval(context: Context) -> int:
 
 @scalar("setval(regclass,int8)", "setval(regclass,int8,bool)", context=True)
 def setval(context: Context, sequence: int, value: int, is_called: bool = True) -> int:
-    return context.sequence_functions.set_sequence_value(
-        sequence, int(value), bool(is_called)
-    )  # The state is stored unchecked.
+    # The state is stored unchecked.
+    return context.sequence_functions.set_sequence_value(sequence, int(value), bool(is_called))
 
 
 # ── waiting ───────────────────────────────────────────────────────────────────────────────────────────────
