@@ -15,7 +15,7 @@ those literals stay constants.
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, get_args
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
@@ -69,20 +69,7 @@ RESTRICTED_OUT |= {"collate"}
 QUERY_START = frozenset(("select", "values", "with", "table"))
 
 
-SQL_VALUES: dict[str, ast.SqlValueName] = {
-    "current_date": "current_date",
-    "current_time": "current_time",
-    "current_timestamp": "current_timestamp",
-    "localtime": "localtime",
-    "localtimestamp": "localtimestamp",
-    "current_role": "current_role",
-    "current_user": "current_user",
-    "user": "user",
-    "session_user": "session_user",
-    "system_user": "system_user",
-    "current_catalog": "current_catalog",
-    "current_schema": "current_schema",
-}
+SQL_VALUES: dict[str, ast.SqlValueName] = {name: name for name in get_args(ast.SqlValueName)}
 WITH_PRECISION = frozenset(("current_time", "current_timestamp", "localtime", "localtimestamp"))
 XML_FUNCTIONS = frozenset(
     ("xmlconcat", "xmlelement", "xmlexists", "xmlforest", "xmlparse", "xmlpi", "xmlroot", "xmlserialize")
@@ -259,9 +246,7 @@ class ExpressionParser(JsonParser):
             return self.membership(left, negated, position)
         result: Expression
         if kind == "between":
-            symmetric = self.type == "symmetric"
-            if symmetric or self.type == "asymmetric":
-                self.advance()
+            symmetric = self.accept_any("symmetric", "asymmetric") == "symmetric"
             low = self.restricted_expression()
             self.expect("and")
             high = self.binary(MATCH + 1, False)
@@ -315,15 +300,8 @@ class ExpressionParser(JsonParser):
             raise unsupported("IS DOCUMENT", position=position)
         if restricted:
             raise self.error()
-        if kind == "null":
-            self.advance()
-            return ast.IsTest("null", left, negated, position=position)
-        if kind == "true" or kind == "false" or kind == "unknown":
-            self.advance()
-            word: Literal["true", "false", "unknown"] = (
-                "true" if kind == "true" else "false" if kind == "false" else "unknown"
-            )
-            return ast.IsTest(word, left, negated, position=position)
+        if kind in ("null", "true", "false", "unknown"):
+            return ast.IsTest(self.one_of("null", "true", "false", "unknown"), left, negated, position=position)
         if kind in ("normalized", "nfc", "nfd", "nfkc", "nfkd"):
             arguments: list[Expression] = [left]
             if kind != "normalized":
@@ -334,17 +312,10 @@ class ExpressionParser(JsonParser):
             return BooleanExpression("not", [call], position=position) if negated else call
         if kind == "json":
             self.advance()
-            json_kind: Literal["value", "array", "object", "scalar"] = "value"
-            if self.accept("value"):
-                pass
-            elif self.accept("array"):
-                json_kind = "array"
-            elif self.accept("object"):
-                json_kind = "object"
-            elif self.accept("scalar"):
-                json_kind = "scalar"
-            unique = self.unique_keys()
-            return ast.JsonTest(left, json_kind, unique, negated, position=position)
+            json_kind: Literal["value", "array", "object", "scalar"] | None = self.accept_any(
+                "value", "array", "object", "scalar"
+            )
+            return ast.JsonTest(left, json_kind or "value", self.unique_keys(), negated, position=position)
         raise self.error()
 
     def explicit_operator(self) -> tuple[str, str | None]:
@@ -472,10 +443,7 @@ class ExpressionParser(JsonParser):
         """Parse an SQL value function such as CURRENT_DATE or CURRENT_USER."""
         name = SQL_VALUES[self.type]
         self.advance()
-        precision = None
-        if name in WITH_PRECISION and self.accept("("):
-            precision = self.integer()
-            self.expect(")")
+        precision = self.enclosed(self.integer) if name in WITH_PRECISION and self.type == "(" else None
         return ast.SqlValue(name, precision, position=position)
 
     def parenthesized(self, position: int) -> Expression:
@@ -489,10 +457,8 @@ class ExpressionParser(JsonParser):
             self.expect(")")
             return self.indirection(ast.SubqueryExpression("scalar", query, position=position))
         first = self.expression()
-        if self.type == ",":
-            elements = [first]
-            while self.accept(","):
-                elements.append(self.expression())
+        if self.accept(","):
+            elements = [first, *self.expressions()]
             self.expect(")")
             return self.overlaps(ast.Row(elements, position=position))
         self.expect(")")
@@ -529,8 +495,7 @@ class ExpressionParser(JsonParser):
                 operand = ast.Subscript(operand, self.subscripts(), position=position)
                 continue
             self.advance()
-            if self.type == "*":
-                self.advance()
+            if self.accept("*"):
                 return ast.FieldSelection(operand, None, position=position)
             operand = ast.FieldSelection(operand, self.label(), position=position)
         return operand
@@ -541,8 +506,7 @@ class ExpressionParser(JsonParser):
             position = self.position
             self.advance()
             lower = None if self.type == ":" else self.expression()
-            if self.type == ":":
-                self.advance()
+            if self.accept(":"):
                 upper = None if self.type == "]" else self.expression()
                 result.append(ast.Index(upper, lower, slice=True, position=position))
             else:

@@ -12,7 +12,7 @@ from typing import Literal
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Constant, Expression, FunctionCall, TypeName, WindowDefinition
-from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS, SYMBOLS, TYPE_FUNCTION_NAMES
+from frontend.sql.parser.token_stream import COLUMN_NAMES, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.types import TypeParser
 
 AFTER_ORDINAL = frozenset(("EOF", ";", ",", ")", "asc", "desc", "using", "nulls", "limit", "offset", "fetch", "for"))
@@ -151,13 +151,7 @@ class FunctionParser(TypeParser):
 
     def order_by(self) -> list[ast.SortItem]:
         self.expect("order", "by")
-        return self.sort_items()
-
-    def sort_items(self) -> list[ast.SortItem]:
-        result = [self.sort_item()]
-        while self.accept(","):
-            result.append(self.sort_item())
-        return result
+        return self.list_of(self.sort_item)
 
     def expression_or_ordinal(self) -> Expression:
         """Parse an ORDER BY or GROUP BY item.
@@ -185,12 +179,9 @@ class FunctionParser(TypeParser):
     def sort_item(self) -> ast.SortItem:
         position = self.position
         item = ast.SortItem(self.expression_or_ordinal(), position=position)
-        if self.type == "using":
-            self.advance()
-            if self.type == "operator":
-                self.expect("operator", "(")
-                item.using = self.operator_name()
-                self.expect(")")
+        if self.accept("using"):
+            if self.accept("operator"):
+                item.using = self.enclosed(self.operator_name)
             else:
                 if self.type not in SYMBOLS:
                     raise self.error()
@@ -204,12 +195,9 @@ class FunctionParser(TypeParser):
 
     def nulls_order(self) -> bool | None:
         """Parse an optional NULLS clause. Return True for FIRST, False for LAST and None if it is absent."""
-        if self.type == "nulls" and self.ahead() in ("first", "last"):
-            first = self.ahead() == "first"
-            self.advance()
-            self.advance()
-            return first
-        return None
+        if self.accept("nulls", "first"):
+            return True
+        return False if self.accept("nulls", "last") else None
 
     def window_specification(self) -> WindowDefinition:
         """Parse `([name] [PARTITION BY ...] [ORDER BY ...] [frame])`."""
@@ -220,8 +208,7 @@ class FunctionParser(TypeParser):
             or (self.type in ("rows", "range", "groups") and self.ahead() != ")")
         ):
             window.reference = self.name()
-        if self.type == "partition":
-            self.expect("partition", "by")
+        if self.accept_phrase("partition", "by"):
             window.partition_by = self.expressions()
         if self.type == "order":
             window.order_by = self.order_by()
@@ -232,20 +219,14 @@ class FunctionParser(TypeParser):
 
     def frame(self) -> ast.Frame:
         position = self.position
-        mode: Literal["rows", "range", "groups"] = (
-            "rows" if self.type == "rows" else "range" if self.type == "range" else "groups"
-        )
-        self.advance()
-        if self.accept("between"):
-            start_position = self.position
-            start = self.frame_bound()
+        mode: Literal["rows", "range", "groups"] = self.one_of("rows", "range", "groups")
+        between = self.accept("between")
+        start, end = self.frame_bound(), None
+        if between:
             self.expect("and")
-            end: ast.FrameBound | None = self.frame_bound()
-        else:
-            start_position = self.position
-            start, end = self.frame_bound(), None
+            end = self.frame_bound()
         frame = ast.Frame(mode, start, end, position=position)
-        self.check_frame(start, end, start_position)
+        self.check_frame(start, end, start.position)
         if self.accept("exclude"):
             if self.accept("current", "row"):
                 frame.exclusion = "current row"
@@ -281,13 +262,8 @@ class FunctionParser(TypeParser):
     def frame_bound(self) -> ast.FrameBound:
         position = self.position
         if self.type == "unbounded" and self.ahead() in ("preceding", "following"):
-            preceding = self.ahead() == "preceding"
-            self.advance()
-            self.advance()
-            return ast.FrameBound("unbounded preceding" if preceding else "unbounded following", position=position)
-        if self.type == "current" and self.ahead() == "row":
-            self.advance()
-            self.advance()
+            return ast.FrameBound(self.expect_phrase("unbounded preceding", "unbounded following"), position=position)
+        if self.accept("current", "row"):
             return ast.FrameBound("current row", position=position)
         offset = self.expression()
         preceding = self.one_of("preceding", "following") == "preceding"
@@ -309,8 +285,7 @@ class FunctionParser(TypeParser):
         operand = None if self.type == "when" else self.expression()
         whens: list[ast.When] = []
         while self.type == "when" or not whens:
-            start = self.position
-            self.expect("when")
+            start = self.begin("when")
             condition = self.expression()
             self.expect("then")
             whens.append(ast.When(condition, self.expression(), position=start))
@@ -349,24 +324,15 @@ class FunctionParser(TypeParser):
         return ast.ArrayConstructor(elements, position=position)
 
     def grouping(self, position: int) -> Expression:
-        self.expect("grouping", "(")
-        arguments = self.expressions()
-        self.expect(")")
-        return ast.Grouping(arguments, position=position)
+        self.expect("grouping")
+        return ast.Grouping(self.enclosed(self.expressions), position=position)
 
     def coalesce(self, position: int) -> Expression:
-        self.expect("coalesce", "(")
-        arguments = self.expressions()
-        self.expect(")")
-        return ast.Coalesce(arguments, position=position)
+        self.expect("coalesce")
+        return ast.Coalesce(self.enclosed(self.expressions), position=position)
 
     def greatest_least(self, position: int) -> Expression:
-        kind: Literal["greatest", "least"] = "greatest" if self.type == "greatest" else "least"
-        self.advance()
-        self.expect("(")
-        arguments = self.expressions()
-        self.expect(")")
-        return ast.MinMax(kind, arguments, position=position)
+        return ast.MinMax(self.one_of("greatest", "least"), self.enclosed(self.expressions), position=position)
 
     def nullif(self, position: int) -> Expression:
         self.expect("nullif", "(")
@@ -378,14 +344,10 @@ class FunctionParser(TypeParser):
 
     def extract(self, position: int) -> Expression:
         self.expect("extract", "(")
-        if self.type == ")":
-            raise self.error()
         field_position = self.position
         if self.type == "STRING":
             field = self.string()
-        elif self.type in LABELS and (
-            self.type == "IDENT" or self.type in ("year", "month", "day", "hour", "minute", "second")
-        ):
+        elif self.type in ("IDENT", "year", "month", "day", "hour", "minute", "second"):
             field = self.label()
         else:
             raise self.error()
@@ -408,8 +370,7 @@ class FunctionParser(TypeParser):
         if self.type == ")":
             return self.empty_call("overlay", position)
         first = self.argument()
-        if self.type == "placing":
-            self.advance()
+        if self.accept("placing"):
             arguments = [first, self.expression()]
             self.expect("from")
             arguments.append(self.expression())
@@ -434,23 +395,19 @@ class FunctionParser(TypeParser):
         self.in_substring = True  # SIMILAR ends the first argument of SUBSTRING(… SIMILAR … ESCAPE …)
         first = self.argument()
         self.in_substring = False
-        if self.type == "similar":
-            self.advance()
+        if self.accept("similar"):
             pattern = self.expression()
             self.expect("escape")
             arguments = [first, pattern, self.expression()]
             form = "substring similar"
-        elif self.type == "from":
-            self.advance()
+        elif self.accept("from"):
             arguments = [first, self.expression()]
             if self.accept("for"):
                 arguments.append(self.expression())
             form = "substring"
-        elif self.type == "for":
-            self.advance()
+        elif self.accept("for"):
             length = self.expression()
-            if self.type == "from":
-                self.advance()
+            if self.accept("from"):
                 arguments = [first, self.expression(), length]
             else:
                 # FOR without FROM starts at 1. The cast selects the integer overload for bit strings and unknown
@@ -465,20 +422,14 @@ class FunctionParser(TypeParser):
 
     def trim(self, position: int) -> Expression:
         self.expect("trim", "(")
-        function = "btrim"
-        if self.type in ("both", "leading", "trailing"):
-            function = {"both": "btrim", "leading": "ltrim", "trailing": "rtrim"}[self.type]
-            self.advance()
+        functions = {"both": "btrim", "leading": "ltrim", "trailing": "rtrim"}
+        function = functions[self.accept_any(*functions) or "both"]
         if self.accept("from"):
             arguments = self.expressions()
         else:
-            first = self.expression()
-            if self.accept("from"):
-                arguments = [*self.expressions(), first]
-            else:
-                arguments = [first]
-                while self.accept(","):
-                    arguments.append(self.expression())
+            arguments = self.expressions()
+            if len(arguments) == 1 and self.accept("from"):
+                arguments = self.expressions() + arguments
         self.expect(")")
         return self.special_call(function, arguments, position, "trim")
 

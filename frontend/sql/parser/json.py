@@ -55,9 +55,7 @@ class JsonParser(FunctionParser):
                 result.query = self.query()
                 self.json_format()
             elif kind == "json_array" and self.type not in (")", "returning"):
-                result.arguments = [self.json_value()]
-                while self.accept(","):
-                    result.arguments.append(self.json_value())
+                result.arguments = self.list_of(self.json_value)
         result.absent_on_null = self.json_nulls(result)
         if kind in ("json_object", "json_objectagg") and result.arguments:
             result.unique_keys = self.unique_keys()

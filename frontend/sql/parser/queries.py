@@ -127,14 +127,9 @@ class Parser(ExpressionParser):
     # clause and that it belongs to the top-level query.
 
     def as_of(self) -> ast.AsOf:
-        position = self.position
-        self.expect("as", "of")
-        kind: Literal["time", "position"] = "position"
-        if self.accept("system"):
-            self.expect("time")
-            kind = "time"
-        else:
-            self.expect("position")
+        position = self.begin("as", "of")
+        kind: Literal["time", "position"] = "time" if self.accept("system") else "position"
+        self.expect(kind)
         return ast.AsOf(kind, self.expression(), position=position)
 
     def whole_query(self, statement: AnyStatement, start: int) -> AnyStatement | ast.AsOfQuery:
@@ -182,8 +177,7 @@ class Parser(ExpressionParser):
                     limit_all = True
                 else:
                     limit = self.expression()
-                if self.type == ",":
-                    self.advance()
+                if self.accept(","):
                     self.expression()
                     raise SqlError(
                         "42601",
@@ -193,8 +187,7 @@ class Parser(ExpressionParser):
                     )
             elif self.accept("offset"):
                 offset = self.expression()
-                if self.type in ("row", "rows"):
-                    self.advance()
+                self.accept_any("row", "rows")
             else:
                 self.expect("fetch")
                 self.one_of("first", "next")
@@ -203,9 +196,7 @@ class Parser(ExpressionParser):
                 else:
                     limit = self.fetch_count()
                 self.one_of("row", "rows")
-                if self.accept("only"):
-                    pass
-                else:
+                if not self.accept("only"):
                     self.expect("with", "ties")
                     with_ties = True
         if offset is not None:
@@ -238,26 +229,13 @@ class Parser(ExpressionParser):
         return self.primary()
 
     def locking(self) -> ast.Locking:
-        position = self.position
-        self.expect("for")
-        strength: Literal["update", "no key update", "share", "key share"]
-        if self.accept("update"):
-            strength = "update"
-        elif self.accept("no"):
-            self.expect("key", "update")
-            strength = "no key update"
-        elif self.accept("share"):
-            strength = "share"
-        else:
-            self.expect("key", "share")
-            strength = "key share"
-        result = ast.Locking(strength, position=position)
+        position = self.begin("for")
+        result = ast.Locking(self.expect_phrase("update", "no key update", "share", "key share"), position=position)
         if self.accept("of"):
             result.relations = self.relations()
         if self.accept("nowait"):
             result.wait = "nowait"
-        elif self.type == "skip":
-            self.expect("skip", "locked")
+        elif self.accept_phrase("skip", "locked"):
             result.wait = "skip locked"
         return result
 
@@ -312,12 +290,8 @@ class Parser(ExpressionParser):
             result.where = self.expression()
         if self.type == "group":
             self.expect("group", "by")
-            if self.type == "distinct":
-                self.advance()
-                result.group_distinct = True
-            else:
-                self.accept("all")
-            result.group_by = self.grouping_items()
+            result.group_distinct = self.accept_any("distinct", "all") == "distinct"
+            result.group_by = self.list_of(self.grouping_item)
         if self.type == "having":
             self.advance()
             result.having = self.expression()
@@ -329,8 +303,7 @@ class Parser(ExpressionParser):
         return result
 
     def into_table(self) -> ast.IntoTable:
-        position = self.position
-        self.expect("into")
+        position = self.begin("into")
         persistence, _ = self.persistence(for_into=True)
         self.accept("table")
         return ast.IntoTable(self.relation(), persistence, position=position)
@@ -359,29 +332,14 @@ class Parser(ExpressionParser):
         window.name = name
         return window
 
-    def grouping_items(self) -> list[Expression]:
-        result = [self.grouping_item()]
-        while self.accept(","):
-            result.append(self.grouping_item())
-        return result
-
     def grouping_item(self) -> Expression:
         position = self.position
-        if self.type == "(" and self.ahead() == ")":
-            self.expect("(", ")")
+        if self.accept("(", ")"):
             return ast.GroupingSet("empty", position=position)
         if self.type in ("rollup", "cube") and self.ahead() == "(":
-            kind: Literal["rollup", "cube"] = "rollup" if self.type == "rollup" else "cube"
-            self.advance()
-            self.expect("(")
-            items = self.expressions()
-            self.expect(")")
-            return ast.GroupingSet(kind, items, position=position)
-        if self.type == "grouping" and self.ahead() == "sets":
-            self.expect("grouping", "sets", "(")
-            items = self.grouping_items()
-            self.expect(")")
-            return ast.GroupingSet("sets", items, position=position)
+            return ast.GroupingSet(self.one_of("rollup", "cube"), self.enclosed(self.expressions), position=position)
+        if self.accept("grouping", "sets"):
+            return ast.GroupingSet("sets", self.enclosed_list(self.grouping_item), position=position)
         return self.expression_or_ordinal()
 
     def targets(self) -> list[Target]:
@@ -445,9 +403,7 @@ class Parser(ExpressionParser):
         if self.type == "recursive" and self.ahead() not in ("as", "("):
             self.advance()
             result.recursive = True
-        result.tables.append(self.common_table())
-        while self.accept(","):
-            result.tables.append(self.common_table())
+        result.tables = self.list_of(self.common_table)
         return result
 
     def common_table(self) -> ast.CommonTable:
@@ -515,10 +471,7 @@ class Parser(ExpressionParser):
         return self.relation_of(parts, position)
 
     def relations(self) -> list[ast.RelationName]:
-        result = [self.relation()]
-        while self.accept(","):
-            result.append(self.relation())
-        return result
+        return self.list_of(self.relation)
 
     def from_item(self) -> FromItem:
         """Parse one FROM item and the joins that follow it (`table_ref` in gram.y)."""
@@ -597,9 +550,7 @@ class Parser(ExpressionParser):
         if not isinstance(item, ast.JoinItem):
             raise self.error()
         self.expect(")")
-        if item.alias is None:
-            item.alias = self.alias()
-        elif (alias := self.alias()) is not None:
+        if (alias := self.alias()) is not None:
             item.alias = alias
         return item
 
@@ -632,11 +583,7 @@ class Parser(ExpressionParser):
         """Parse `name [*]`, `ONLY name` or `ONLY (name)`, without an alias (`relation_expr` in gram.y)."""
         position = self.position
         if self.accept("only"):
-            if self.accept("("):
-                relation = self.relation()
-                self.expect(")")
-            else:
-                relation = self.relation()
+            relation = self.enclosed(self.relation) if self.type == "(" else self.relation()
             return ast.TableItem(relation, only=True, position=position)
         relation = self.relation()
         if self.type == "*":
@@ -645,28 +592,18 @@ class Parser(ExpressionParser):
 
     def table_item(self) -> ast.TableItem:
         result = self.table_item_bare()
+        result.alias = self.alias()
         if self.type == "tablesample":
             result.sample = self.table_sample()
-        else:
-            result.alias = self.alias()
-            if self.type == "tablesample":
-                result.sample = self.table_sample()
         return result
 
     def table_sample(self) -> ast.TableSample:
-        position = self.position
-        self.expect("tablesample")
+        position = self.begin("tablesample")
         if self.type in COLUMN_NAMES and self.type not in TYPE_FUNCTION_NAMES and self.ahead() != ".":
             raise self.error(self.index + 1)
         method = [self.type_function_name()] if self.ahead() != "." else self.qualified_name()
-        self.expect("(")
-        arguments = self.expressions()
-        self.expect(")")
-        repeatable = None
-        if self.accept("repeatable"):
-            self.expect("(")
-            repeatable = self.expression()
-            self.expect(")")
+        arguments = self.enclosed(self.expressions)
+        repeatable = self.enclosed(self.expression) if self.accept("repeatable") else None
         return ast.TableSample(method, arguments, repeatable, position=position)
 
     def function_item(self, position: int) -> ast.FunctionItem:
@@ -677,30 +614,26 @@ class Parser(ExpressionParser):
             while True:
                 call = ast.FunctionItemCall(self.function_without_window(), position=self.position)
                 if self.accept("as"):
-                    self.expect("(")
-                    call.columns = self.record_columns()
-                    self.expect(")")
+                    call.columns = self.enclosed_list(self.record_column)
                 result.calls.append(call)
                 if not self.accept(","):
                     break
             self.expect(")")
         else:
             result.calls.append(ast.FunctionItemCall(self.function_without_window(), position=position))
-        if self.type == "with" and self.ahead() == "ordinality":
-            self.expect("with", "ordinality")
+        if self.accept("with", "ordinality"):
             result.ordinality = True
         alias_position = self.position
         if self.type == "as" and self.ahead() == "(":
-            self.expect("as", "(")
-            result.columns = self.record_columns()
-            self.expect(")")
+            self.advance()
+            result.columns = self.enclosed_list(self.record_column)
             return result
         if (self.type == "as" and not self.at_as_of()) or self.type in COLUMN_NAMES:
             self.accept("as")
             alias = ast.Alias(self.name(), position=alias_position)
             if self.accept("("):
                 if self.type in COLUMN_NAMES and self.ahead() not in (",", ")"):
-                    result.columns = self.record_columns()
+                    result.columns = self.list_of(self.record_column)
                 else:
                     alias.columns = self.names()
                 self.expect(")")
@@ -730,12 +663,6 @@ class Parser(ExpressionParser):
         self.windowless = self.position
         result = self.primary()
         self.windowless = 0
-        return result
-
-    def record_columns(self) -> list[ast.RecordColumn]:
-        result = [self.record_column()]
-        while self.accept(","):
-            result.append(self.record_column())
         return result
 
     def record_column(self) -> ast.RecordColumn:

@@ -16,11 +16,18 @@ Each production is named after its result. It starts at its first token and cons
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from typing import ParamSpec, TypeVar
+
 from frontend.builtin.keywords import BARE_LABELS, KEYWORDS
 from frontend.errors import SqlError, syntax_error
 from frontend.sql.parser.ast import AsOf, LiftedKind, RelationName, Select
 from frontend.sql.parser.lexer import Tokens
 from frontend.types.integers import parse_integer, saturating_int
+
+_Item = TypeVar("_Item")
+_Word = TypeVar("_Word", bound=str)
+_Arguments = ParamSpec("_Arguments")
 
 # The token types that can be a name in each context: IDENT, and the keywords that PostgreSQL's grammar allows there.
 COLUMN_NAMES = frozenset({"IDENT"} | {word for word, category in KEYWORDS.items() if category in "UC"})
@@ -191,15 +198,54 @@ class TokenStream:
         self.type = self.types[self.index]
         return value
 
-    def one_of(self, *types: str) -> str:
-        """Consume a token of one of the given types and return its type, or raise a syntax error."""
+    def begin(self, *types: str) -> int:
+        """Consume the tokens that begin a production, as `expect` does, and return the position of the first."""
+        position = self.position
+        self.expect(*types)
+        return position
+
+    def accept_phrase(self, *types: str) -> bool:
+        """Consume these tokens if the first one is next. Unlike `accept`, raise a syntax error if the rest differs."""
+        if self.type != types[0]:
+            return False
+        self.expect(*types)
+        return True
+
+    def accept_any(self, *types: _Word) -> _Word | None:
+        """Consume a token of any of these types and return its type, or None if another token is next."""
+        return self.one_of(*types) if self.type in types else None
+
+    def one_of(self, *types: _Word) -> _Word:
+        """Consume a token of any of these types and return its type, or raise a syntax error."""
         if self.type not in types:
             raise self.error()
-        taken = self.type
+        taken = types[types.index(self.type)]
         self.advance()
         return taken
 
-    def words(self, table: dict[tuple[str, ...], str], *, strict: bool = True) -> str | None:
+    def list_of(
+        self, item: Callable[_Arguments, _Item], *arguments: _Arguments.args, **keywords: _Arguments.kwargs
+    ) -> list[_Item]:
+        """Parse `item [, ...]`, calling the production `item` with the given arguments."""
+        result = [item(*arguments, **keywords)]
+        while self.accept(","):
+            result.append(item(*arguments, **keywords))
+        return result
+
+    def enclosed(self, item: Callable[[], _Item]) -> _Item:
+        """Parse `( item )`."""
+        self.expect("(")
+        result = item()
+        self.expect(")")
+        return result
+
+    def enclosed_list(
+        self, item: Callable[_Arguments, _Item], *arguments: _Arguments.args, **keywords: _Arguments.kwargs
+    ) -> list[_Item]:
+        """Parse `( item [, ...] )`."""
+        return self.enclosed(lambda: self.list_of(item, *arguments, **keywords))
+
+    def words(self, table: dict[tuple[str, ...], _Word], *, strict: bool = True) -> _Word | None:
         """Consume the keyword sequence that matches a key of `table` and return its value, or None.
 
         With `strict`, a partial match raises a syntax error at the first token that does not match.
@@ -212,6 +258,16 @@ class TokenStream:
         if strict and furthest:
             raise self.error(self.index + furthest)
         return None
+
+    def phrase(self, phrases: Iterable[_Word]) -> _Word | None:
+        """Consume and return the first of these phrases, such as "key share", that is next. See `words`."""
+        return self.words({tuple(phrase.split()): phrase for phrase in phrases})
+
+    def expect_phrase(self, *phrases: _Word) -> _Word:
+        """Consume and return one of these phrases, or raise a syntax error at the first word that fits none."""
+        if (found := self.phrase(phrases)) is None:
+            raise self.error()
+        return found
 
     def words_matching(self, words: tuple[str, ...]) -> int:
         """Return how many of the leading `words` match the next tokens, without consuming any."""
@@ -253,31 +309,18 @@ class TokenStream:
     def type_function_name(self) -> str:
         if self.type not in TYPE_FUNCTION_NAMES:
             raise self.error()
-        value = self.values[self.index]
-        self.advance()
-        return value
+        return self.label()
 
     def non_reserved_word(self) -> str:
         """Parse any non-reserved word, such as a language, extension or role name (`NonReservedWord`)."""
-        if self.type not in COLUMN_NAMES and self.type not in TYPE_FUNCTION_NAMES:
-            raise self.error()
-        value = self.values[self.index]
-        self.advance()
-        return value
+        return self.name() if self.type in COLUMN_NAMES else self.type_function_name()
 
     def names(self) -> list[str]:
         """Parse a comma-separated list of names (`ColId` in gram.y)."""
-        result = [self.name()]
-        while self.type == ",":
-            self.advance()
-            result.append(self.name())
-        return result
+        return self.list_of(self.name)
 
     def names_in_parentheses(self) -> list[str]:
-        self.expect("(")
-        result = self.names()
-        self.expect(")")
-        return result
+        return self.enclosed(self.names)
 
     def qualified_name(self) -> list[str]:
         """Parse a dotted name and return its parts (`any_name` in gram.y)."""
@@ -288,19 +331,12 @@ class TokenStream:
         return result
 
     def qualified_names(self) -> list[list[str]]:
-        result = [self.qualified_name()]
-        while self.accept(","):
-            result.append(self.qualified_name())
-        return result
+        return self.list_of(self.qualified_name)
 
     def relation_of(self, parts: list[str], position: int) -> RelationName:
         """Build a relation name from the parts of a dotted name. Raise 42601 if there are more than three."""
-        if len(parts) == 1:
-            return RelationName(parts[0], position=position)
-        if len(parts) == 2:
-            return RelationName(parts[1], parts[0], position=position)
-        if len(parts) == 3:
-            return RelationName(parts[2], parts[1], parts[0], position=position)
+        if len(parts) <= 3:
+            return RelationName(*reversed(parts), position=position)
         raise self.failure(f"improper qualified name (too many dotted names): {'.'.join(parts)}", position)
 
     def string(self) -> str:
@@ -316,24 +352,12 @@ class TokenStream:
 
     def signed_integer(self) -> int:
         """Parse an integer of at most 31 bits with an optional sign (`SignedIconst` in gram.y)."""
-        if self.type in ("+", "-"):
-            negative = self.type == "-"
-            self.advance()
-            value = self.integer()
-            return -value if negative else value
-        return self.integer()
+        return -self.integer() if self.accept_any("+", "-") == "-" else self.integer()
 
     def number_text(self) -> str:
         """Parse a number with an optional sign and return it as text (`NumericOnly` in gram.y)."""
-        sign = ""
-        if self.type in ("+", "-"):
-            sign = "-" if self.type == "-" else ""
-            self.advance()
-        if self.type not in ("INTEGER", "DECIMAL"):
-            raise self.error()
-        value = sign + self.values[self.index]
-        self.advance()
-        return value
+        sign = "-" if self.accept_any("+", "-") == "-" else ""
+        return sign + self.expect_value("INTEGER" if self.type == "INTEGER" else "DECIMAL")
 
     def whole_number(self) -> int:
         """Parse a signed number that must be a valid bigint, as in sequence options."""
@@ -351,11 +375,7 @@ class TokenStream:
             return self.number_text()
         if self.type == "STRING":
             return self.string()
-        if self.type in ("true", "false", "on"):
-            word = self.type
-            self.advance()
-            return word
-        return self.non_reserved_word()
+        return self.accept_any("true", "false", "on") or self.non_reserved_word()
 
     def at_async(self) -> bool:
         """Check whether the current token is Aurora DSQL's ASYNC, which is not a keyword. In quotes, it is a name."""
@@ -364,26 +384,15 @@ class TokenStream:
         )
 
     def if_exists(self) -> bool:
-        if self.type == "if" and self.ahead() == "exists":
-            self.advance()
-            self.advance()
-            return True
-        return False
+        return self.accept("if", "exists")
 
     def if_not_exists(self) -> bool:
         """Consume an optional IF NOT EXISTS and return whether it was present.
 
         IF is left unconsumed unless NOT follows, because it can also be a name.
         """
-        if self.type == "if" and self.ahead() == "not":
-            self.expect("if", "not", "exists")
-            return True
-        return False
+        return self.ahead() == "not" and self.accept_phrase("if", "not", "exists")
 
     def cascade(self) -> bool:
         """Consume an optional CASCADE or RESTRICT and return True for CASCADE."""
-        if self.type in ("cascade", "restrict"):
-            taken = self.type == "cascade"
-            self.advance()
-            return taken
-        return False
+        return self.accept_any("cascade", "restrict") == "cascade"

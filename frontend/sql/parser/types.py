@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Constant, Expression, TypeName
-from frontend.sql.parser.token_stream import TYPE_FUNCTION_NAMES, TokenStream
+from frontend.sql.parser.token_stream import TokenStream
 
 # Type keywords of the grammar → type name in the catalog.
 SIMPLE_TYPES = {
@@ -57,19 +57,15 @@ class TypeParser(TokenStream, ABC):
         name = self.simple_type()
         name.setof = setof
         name.position = position
-        if self.type == "[" or self.type == "array":
-            if self.accept("array"):
-                if self.accept("["):
-                    name.dimensions = [self.integer()]
-                    self.expect("]")
-                else:
-                    name.dimensions = [-1]
-            else:
-                dimensions = []
-                while self.accept("["):
-                    dimensions.append(-1 if self.type == "]" else self.integer())
-                    self.expect("]")
-                name.dimensions = dimensions
+        if self.accept("array", "["):
+            name.dimensions = [self.integer()]
+            self.expect("]")
+        elif self.accept("array"):
+            name.dimensions = [-1]
+        else:
+            while self.accept("["):
+                name.dimensions.append(-1 if self.type == "]" else self.integer())
+                self.expect("]")
         return name
 
     def simple_type(self) -> TypeName:
@@ -115,24 +111,13 @@ class TypeParser(TokenStream, ABC):
                 self.one_of("character", "char")
             varying = kind == "varchar" or self.accept("varying")
             name.names[1] = "varchar" if varying else "bpchar"
-            if self.accept("("):
-                start = self.position
-                name.modifiers = [Constant("integer", str(self.integer()), position=start)]
-                self.expect(")")
-            elif not varying:
-                name.modifiers = [Constant("integer", "1")]
+            name.modifiers = self._precision() or ([] if varying else [Constant("integer", "1")])
         elif kind == "interval":
-            if self.accept("("):
-                start = self.position
-                name.modifiers = [Constant("integer", str(self.integer()), position=start)]
-                self.expect(")")
-            else:
+            name.modifiers = self._precision()
+            if not name.modifiers:
                 name.interval_fields = self.interval_fields(name.modifiers)
         else:  # time, timestamp
-            if self.accept("("):
-                start = self.position
-                name.modifiers = [Constant("integer", str(self.integer()), position=start)]
-                self.expect(")")
+            name.modifiers = self._precision()
             if self.type in ("with", "without") and self.ahead() == "time":
                 if self.type == "with":
                     name.names[1] = kind + "tz"
@@ -140,14 +125,16 @@ class TypeParser(TokenStream, ABC):
                 self.expect("time", "zone")
         return name
 
+    def _precision(self) -> list[Expression]:
+        """Parse an optional `( integer )` into a list of type modifiers."""
+        if self.type != "(":
+            return []
+        position = self.starts[self.index + 1] + 1
+        return [Constant("integer", str(self.enclosed(self.integer)), position=position)]
+
     def generic_type(self, position: int) -> TypeName:
-        first_type = self.type
-        if first_type not in TYPE_FUNCTION_NAMES:
-            raise self.error()
-        names = [self.values[self.index]]
-        self.advance()
-        while self.type == ".":
-            self.advance()
+        names = [self.type_function_name()]
+        while self.accept("."):
             names.append(self.label())
         return TypeName(names, self.modifiers(), position=position)
 
@@ -177,8 +164,6 @@ class TypeParser(TokenStream, ABC):
             self.advance()
             last = self.one_of(*INTERVAL_FIELDS[first])
             words = f"{first} to {last}"
-        if last == "second" and self.accept("("):
-            start = self.position
-            modifiers.append(Constant("integer", str(self.integer()), position=start))
-            self.expect(")")
+        if last == "second":
+            modifiers += self._precision()
         return words

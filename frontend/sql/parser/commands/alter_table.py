@@ -18,15 +18,6 @@ from frontend.sql.parser.commands.tables import (
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
-RELATION_KINDS: dict[str, ast.RelationKind] = {
-    "table": "table",
-    "index": "index",
-    "view": "view",
-    "sequence": "sequence",
-    "materialized": "materialized view",
-    "foreign": "foreign table",
-}
-
 SEQUENCE_OPTIONS = frozenset(("as", "cache", "cycle", "no", "increment", "maxvalue", "minvalue", "owned", "sequence"))
 SEQUENCE_OPTIONS |= {"start", "restart", "logged", "unlogged"}
 
@@ -35,21 +26,15 @@ SEQUENCE_OPTIONS |= {"start", "restart", "logged", "unlogged"}
 @production("alter materialized, alter foreign table")
 def parse_alter_relation(parser: Parser) -> ast.Statement:
     """Parse ALTER TABLE, INDEX, VIEW, SEQUENCE, MATERIALIZED VIEW or FOREIGN TABLE, after ALTER."""
-    position = parser.position
-    parser.expect("alter")
-    kind = RELATION_KINDS[parser.type]
-    parser.advance()
-    if kind == "materialized view":
-        parser.expect("view")
-    elif kind == "foreign table":
-        parser.expect("table")
+    position = parser.begin("alter")
+    kind: ast.RelationKind = parser.expect_phrase(
+        "table", "index", "view", "sequence", "materialized view", "foreign table"
+    )
     asynchronous = kind == "table" and _accept_async(parser)
     if parser.type == "all" and kind in ("table", "index", "materialized view"):
         parser.expect("all", "in")
         raise unsupported("ALTER … ALL IN TABLESPACE", position=position)
-    if_exists = parser.type == "if" and parser.ahead() == "exists"
-    if if_exists:
-        parser.expect("if", "exists")
+    if_exists = parser.if_exists()
     table = parser.table_item_bare() if kind in ("table", "foreign table") else ast.TableItem(parser.relation())
     relation = table.relation
     if asynchronous:
@@ -61,8 +46,7 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
         rename = _parse_rename_in(parser, position, kind, relation, if_exists)
         rename.only = table.only
         return rename
-    if parser.type == "set" and parser.ahead() == "schema":
-        parser.expect("set", "schema")
+    if parser.accept("set", "schema"):
         return ast.SetSchema(kind, parser.name(), relation, if_exists=if_exists, position=position)
     if kind == "sequence" and parser.type in SEQUENCE_OPTIONS and parser.ahead() not in ("inherit", "force"):
         options = parse_sequence_options(parser)
@@ -125,62 +109,46 @@ def _parse_action(parser: Parser, kind: ast.RelationKind) -> ast.AlterTableActio
         return _parse_alter_action(parser, position)
     if word == "set":
         return _parse_set_action(parser, position)
-    if word == "reset":
-        parser.advance()
+    if parser.accept("reset"):
         options = parse_relation_options(parser)
         if any(option.value is not None for option in options):
             raise SqlError("42601", "RESET must not include values for parameters")
         return make("reset options", options=options, position=position)
-    if word == "owner":
-        parser.expect("owner", "to")
+    if parser.accept_phrase("owner", "to"):
         return make("owner", role=parse_role(parser), position=position)
-    if word == "validate":
-        parser.expect("validate", "constraint")
+    if parser.accept_phrase("validate", "constraint"):
         return make("validate constraint", parser.name(), position=position)
-    if word == "cluster":
-        parser.expect("cluster", "on")
+    if parser.accept_phrase("cluster", "on"):
         return make("cluster on", parser.name(), position=position)
     if word in ("enable", "disable"):
         return _parse_trigger_action(parser, position)
-    if word == "force":
-        parser.expect("force", "row", "level", "security")
+    if parser.accept_phrase("force", "row", "level", "security"):
         return make("force row security", position=position)
-    if word == "no":
-        parser.advance()
-        if parser.accept("force"):
-            parser.expect("row", "level", "security")
+    if parser.accept("no"):
+        if parser.accept_phrase("force", "row", "level", "security"):
             return make("no force row security", position=position)
         parser.expect("inherit")
         return make("no inherit", relation=parser.relation(), position=position)
-    if word == "inherit":
-        parser.advance()
+    if parser.accept("inherit"):
         return make("inherit", relation=parser.relation(), position=position)
-    if word == "replica":
-        parser.expect("replica", "identity")
-        if parser.accept("using"):
-            parser.expect("index")
+    if parser.accept_phrase("replica", "identity"):
+        if parser.accept_phrase("using", "index"):
             return make("replica identity", parser.name(), value="index", position=position)
         value = parser.one_of("nothing", "full", "default")
         return make("replica identity", value=value, position=position)
-    if word == "of":
-        parser.advance()
+    if parser.accept("of"):
         start = parser.position
         return make("of", type=ast.TypeName(parser.qualified_name(), position=start), position=position)
-    if word == "not":
-        parser.expect("not", "of")
+    if parser.accept_phrase("not", "of"):
         return make("not of", position=position)
-    if word == "attach":
-        parser.expect("attach", "partition")
+    if parser.accept_phrase("attach", "partition"):
         result = make("attach partition", relation=parser.relation(), position=position)
         if kind != "index":
             result.bound = parse_partition_bound(parser)
         return result
-    if word == "detach":
-        parser.expect("detach", "partition")
+    if parser.accept_phrase("detach", "partition"):
         result = make("detach partition", relation=parser.relation(), position=position)
-        if parser.type in ("concurrently", "finalize"):
-            result.value = parser.type
-            parser.advance()
+        result.value = parser.accept_any("concurrently", "finalize") or result.value
         return result
     if word == "options":
         raise unsupported("OPTIONS of a foreign table", position=position)
@@ -203,15 +171,12 @@ def _parse_drop_action(parser: Parser, position: int) -> ast.AlterTableAction:
     """Parse `DROP [COLUMN] ...` or `DROP CONSTRAINT ...`."""
     parser.expect("drop")
     make = ast.AlterTableAction
-    if parser.type == "constraint":
-        parser.advance()
+    if parser.accept("constraint"):
         result = make("drop constraint", position=position)
     else:
         parser.accept("column")
         result = make("drop column", position=position)
-    if parser.type == "if" and parser.ahead() == "exists":
-        parser.expect("if", "exists")
-        result.if_exists = True
+    result.if_exists = parser.if_exists()
     result.name = parser.name()
     result.cascade = parser.cascade()
     return result
@@ -239,14 +204,11 @@ def _parse_alter_action(parser: Parser, position: int) -> ast.AlterTableAction:
     if parser.accept("drop"):
         if parser.accept("default"):
             return make("drop default", name, position=position)
-        if parser.accept("not"):
-            parser.expect("null")
+        if parser.accept_phrase("not", "null"):
             return make("drop not null", name, position=position)
         word = parser.one_of("expression", "identity")
         result = make("drop expression" if word == "expression" else "drop identity", name, position=position)
-        if parser.type == "if":
-            parser.expect("if", "exists")
-            result.if_exists = True
+        result.if_exists = parser.accept_phrase("if", "exists")
         return result
     if parser.accept("add"):
         generated = parser.position
@@ -258,11 +220,10 @@ def _parse_alter_action(parser: Parser, position: int) -> ast.AlterTableAction:
         return _parse_alter_column_type(parser, name, position)
     if parser.accept("reset"):
         return make("reset column options", name, options=parse_relation_options(parser), position=position)
-    if parser.accept("restart"):
-        option = ast.SequenceOption("restart", position=position)
-        if parser.accept("with") or parser.type in ("INTEGER", "DECIMAL", "+", "-"):
-            option.value = parser.whole_number()
-        return make("set identity", name, sequence=[option, *_parse_identity_options(parser)], position=position)
+    if parser.type == "restart":
+        options = _parse_identity_options(parser)
+        options[0].position = position
+        return make("set identity", name, sequence=options, position=position)
     raise parser.error()
 
 
@@ -279,15 +240,12 @@ def _parse_alter_column_type(parser: Parser, name: str, position: int) -> ast.Al
 def _parse_alter_column_set(parser: Parser, name: str, position: int) -> ast.AlterTableAction:
     make = ast.AlterTableAction
     following = parser.ahead()
-    if following in ("generated", "sequence", "increment", "start", "minvalue", "maxvalue", "cache", "cycle") or (
-        following in ("no", "restart", "as", "owned", "logged", "unlogged")
-    ):
+    if following == "generated" or following in SEQUENCE_OPTIONS:
         return make("set identity", name, sequence=_parse_identity_options(parser), position=position)
     parser.expect("set")
     if parser.accept("default"):
         return make("set default", name, expression=parser.expression(), position=position)
-    if parser.accept("not"):
-        parser.expect("null")
+    if parser.accept_phrase("not", "null"):
         return make("set not null", name, position=position)
     if parser.accept("data"):
         return _parse_alter_column_type(parser, name, position)
@@ -309,16 +267,8 @@ def _parse_identity_options(parser: Parser) -> list[ast.SequenceOption]:
     result = []
     while parser.type in ("set", "restart"):
         position = parser.position
-        if parser.type == "restart":
-            option = parse_sequence_option(parser)
-            assert option is not None
-            result.append(option)
-            continue
-        parser.advance()
-        if parser.accept("generated"):
-            always = parser.accept("always")
-            if not always:
-                parser.expect("by", "default")
+        if parser.accept("set") and parser.accept("generated"):
+            always = parser.expect_phrase("always", "by default") == "always"
             result.append(ast.SequenceOption("generated", always, position=position))
             continue
         option = parse_sequence_option(parser)
@@ -330,32 +280,22 @@ def _parse_identity_options(parser: Parser) -> list[ast.SequenceOption]:
 
 def _parse_set_action(parser: Parser, position: int) -> ast.AlterTableAction:
     """Parse a table-level SET subcommand, such as SET LOGGED, SET TABLESPACE or `SET (options)`."""
-    parser.expect("set")
     make = ast.AlterTableAction
-    if parser.type == "(":
+    if parser.ahead() == "(":
+        parser.advance()
         return make("set options", options=parse_relation_options(parser), position=position)
-    if parser.accept("logged"):
-        return make("set logged", position=position)
-    if parser.accept("unlogged"):
-        return make("set unlogged", position=position)
-    if parser.accept("tablespace"):
-        return make("set tablespace", value=parser.name(), position=position)
-    if parser.accept("access"):
-        parser.expect("method")
-        return make("set access method", value=parser.name(), position=position)
-    parser.expect("without")
-    if parser.accept("oids"):
-        return make("set without oids", position=position)
-    parser.expect("cluster")
-    return make("set without cluster", position=position)
+    if parser.ahead() in ("tablespace", "access"):
+        return make(parser.expect_phrase("set tablespace", "set access method"), value=parser.name(), position=position)
+    return make(
+        parser.expect_phrase("set logged", "set unlogged", "set without oids", "set without cluster"), position=position
+    )
 
 
 def _parse_trigger_action(parser: Parser, position: int) -> ast.AlterTableAction:
     """Parse ENABLE or DISABLE followed by TRIGGER, RULE or ROW LEVEL SECURITY."""
     enable = parser.one_of("enable", "disable") == "enable"
     make = ast.AlterTableAction
-    if parser.accept("row"):
-        parser.expect("level", "security")
+    if parser.accept_phrase("row", "level", "security"):
         return make("enable row security" if enable else "disable row security", position=position)
     value = ""
     if enable and parser.type in ("always", "replica"):

@@ -18,20 +18,11 @@ NO_ARGUMENTS = (
 """Keywords that cannot be the value of an option in `WITH (...)`: the names of functions with special syntax."""
 
 
-def parse_index_elements(parser: Parser) -> list[ast.IndexElement]:
-    result = [parse_index_element(parser)]
-    while parser.accept(","):
-        result.append(parse_index_element(parser))
-    return result
-
-
 def parse_index_element(parser: Parser) -> ast.IndexElement:
     """Parse an index key (a column, function call or parenthesized expression) and its options."""
     position = parser.position
     if parser.type == "(":
-        parser.advance()
-        element = ast.IndexElement(expression=parser.expression(), position=position)
-        parser.expect(")")
+        element = ast.IndexElement(expression=parser.enclosed(parser.expression), position=position)
     elif parser.type in COLUMN_NAMES and parser.ahead() not in ("(", "."):
         element = ast.IndexElement(parser.name(), position=position)
     else:
@@ -53,18 +44,13 @@ def parse_index_element(parser: Parser) -> ast.IndexElement:
 
 def parse_relation_options(parser: Parser) -> list[ast.Option]:
     """Parse storage parameters, `([namespace.]name [= value], ...)` (`reloptions` in gram.y)."""
-    parser.expect("(")
-    result = [_parse_relation_option(parser)]
-    while parser.accept(","):
-        result.append(_parse_relation_option(parser))
-    parser.expect(")")
-    return result
+    return parser.enclosed_list(_parse_relation_option, parser, qualified=True)
 
 
-def _parse_relation_option(parser: Parser) -> ast.Option:
+def _parse_relation_option(parser: Parser, *, qualified: bool) -> ast.Option:
     position = parser.position
     result = ast.Option(parser.label(), position=position)
-    if parser.accept("."):
+    if qualified and parser.accept("."):
         result.namespace = result.name
         result.name = parser.label()
     if parser.accept("="):
@@ -74,18 +60,7 @@ def _parse_relation_option(parser: Parser) -> ast.Option:
 
 def parse_definition(parser: Parser) -> list[ast.Option]:
     """Parse an option list, `(label [= value], ...)`."""
-    parser.expect("(")
-    result = []
-    while True:
-        position = parser.position
-        option = ast.Option(parser.label(), position=position)
-        if parser.accept("="):
-            option.value = _parse_definition_argument(parser)
-        result.append(option)
-        if not parser.accept(","):
-            break
-    parser.expect(")")
-    return result
+    return parser.enclosed_list(_parse_relation_option, parser, qualified=False)
 
 
 def _parse_definition_argument(parser: Parser) -> str:
@@ -93,9 +68,7 @@ def _parse_definition_argument(parser: Parser) -> str:
 
     The value can be a type, a reserved word, an operator, a number, a string or NONE.
     """
-    if parser.type in ("+", "-", "INTEGER", "DECIMAL") and (
-        parser.type in ("INTEGER", "DECIMAL") or parser.ahead() in ("INTEGER", "DECIMAL")
-    ):
+    if (parser.ahead() if parser.type in ("+", "-") else parser.type) in ("INTEGER", "DECIMAL"):
         return parser.number_text()
     if parser.type == "STRING":
         return parser.string()
@@ -104,9 +77,7 @@ def _parse_definition_argument(parser: Parser) -> str:
         name, schema = parser.explicit_operator()
         return f"{schema}.{name}" if schema else name
     if parser.type in SYMBOLS:
-        value = parser.values[parser.index]
-        parser.advance()
-        return value
+        return parser.expect_value(parser.type)
     if parser.type in LABELS and parser.type not in NO_ARGUMENTS:
         if parser.ahead() in (".", "[", "("):
             parser.type_name()
@@ -117,72 +88,41 @@ def _parse_definition_argument(parser: Parser) -> str:
 
 def parse_utility_options(parser: Parser) -> list[Option]:
     """Parse `(name [value], ...)` (`utility_option_list` in gram.y)."""
-    parser.expect("(")
-    result = []
-    while True:
-        position = parser.position
-        if parser.type in ("analyze", "analyse"):
-            parser.advance()
-            option = Option("analyze", position=position)
-        elif parser.type == "format":
-            parser.advance()
-            option = Option("format", position=position)
-        else:
-            option = Option(parser.non_reserved_word(), position=position)
-        if parser.type not in (",", ")"):
-            option.value = parser.option_value()
-        result.append(option)
-        if not parser.accept(","):
-            break
-    parser.expect(")")
-    return result
+    return parser.enclosed_list(_parse_utility_option, parser)
+
+
+def _parse_utility_option(parser: Parser) -> Option:
+    position = parser.position
+    name = "analyze" if parser.accept_any("analyze", "analyse") else parser.non_reserved_word()
+    return Option(name, None if parser.type in (",", ")") else parser.option_value(), position=position)
 
 
 def parse_with_data(parser: Parser) -> bool:
     """Parse an optional `WITH [NO] DATA`. Return False only for WITH NO DATA."""
-    if parser.accept("with"):
-        without = parser.accept("no")
-        parser.expect("data")
-        return not without
-    return True
+    return parser.phrase(("with data", "with no data")) != "with no data"
 
 
 def parse_role(parser: Parser) -> ast.RoleName:
     """Parse a role name, CURRENT_ROLE, CURRENT_USER, SESSION_USER or PUBLIC (`RoleSpec` in gram.y)."""
     position = parser.position
     if parser.type in ("current_role", "current_user", "session_user"):
-        kind: Literal["current_role", "current_user", "session_user"] = (
-            "current_role"
-            if parser.type == "current_role"
-            else "current_user"
-            if parser.type == "current_user"
-            else "session_user"
-        )
-        parser.advance()
-        return ast.RoleName(kind, position=position)
+        return ast.RoleName(parser.one_of("current_role", "current_user", "session_user"), position=position)
     quoted = parser.text.startswith('"', parser.starts[parser.index])
-    if parser.type not in COLUMN_NAMES and parser.type not in TYPE_FUNCTION_NAMES:
-        raise parser.error()
-    name = parser.values[parser.index]
+    name = parser.non_reserved_word()
     if not quoted and name == "none":
         raise SqlError("42939", 'role name "none" is reserved', position=position)
-    parser.advance()
     if not quoted and name == "public":
         return ast.RoleName("public", position=position)
     return ast.RoleName("name", name, position=position)
 
 
 def parse_roles(parser: Parser) -> list[ast.RoleName]:
-    result = [parse_role(parser)]
-    while parser.accept(","):
-        result.append(parse_role(parser))
-    return result
+    return parser.list_of(parse_role, parser)
 
 
 def parse_alter_named(parser: Parser, kind: str, names: list[str], position: int) -> ast.Statement:
     """Parse `RENAME TO name` or `OWNER TO role` for the object `names`."""
-    if parser.accept("rename"):
-        parser.expect("to")
+    if parser.accept_phrase("rename", "to"):
         return ast.Rename(kind, parser.name(), names=names, position=position)
     parser.expect("owner", "to")
     return ast.SetOwner(kind, names, parse_role(parser), position=position)

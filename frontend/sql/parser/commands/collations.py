@@ -15,8 +15,7 @@ if TYPE_CHECKING:
 @production("create collation")
 def parse_create_collation(parser: Parser) -> ast.CreateCollation:
     """Parse CREATE COLLATION. `FROM name` becomes the option "from", whose value is the list of its names."""
-    position = parser.position
-    parser.expect("create", "collation")
+    position = parser.begin("create", "collation")
     if_not_exists = parser.if_not_exists()
     result = ast.CreateCollation(parser.qualified_name(), [], if_not_exists, position=position)
     if parser.accept("from"):
@@ -36,13 +35,10 @@ def parse_create_collation(parser: Parser) -> ast.CreateCollation:
 @production("alter collation")
 def parse_alter_collation(parser: Parser) -> ast.Statement:
     """Parse ALTER COLLATION."""
-    position = parser.position
-    parser.expect("alter", "collation")
+    position = parser.begin("alter", "collation")
     names = parser.qualified_name()
-    if parser.accept("refresh"):
-        parser.expect("version")
+    if parser.accept_phrase("refresh", "version"):
         return ast.RefreshCollation(names, position=position)
-    if parser.accept("set"):
-        parser.expect("schema")
+    if parser.accept_phrase("set", "schema"):
         return ast.SetSchema("collation", parser.name(), names=names, position=position)
     return parse_alter_named(parser, "collation", names, position)

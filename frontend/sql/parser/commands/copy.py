@@ -11,13 +11,11 @@ from frontend.sql.parser.queries import Parser
 @production("copy")
 def parse_copy(parser: Parser) -> ast.Copy:
     """Parse COPY."""
-    position = parser.position
-    parser.expect("copy")
+    position = parser.begin("copy")
     result = ast.Copy(None, position=position)
     binary = parser.type == "binary"
     binary_position = parser.position
-    if parser.type == "(":
-        parser.advance()
+    if parser.accept("("):
         result.query = parser.reading_statement()
         parser.expect(")", "to")
     else:
@@ -40,10 +38,9 @@ def parse_copy(parser: Parser) -> ast.Copy:
         parser.accept("using")
         parser.expect("delimiters")
         result.options.append(Option("delimiter", parser.string(), position=start))
-    if parser.type == "with" and parser.ahead() != "(":
-        parser.advance()
+    parser.accept("with")
     if parser.accept("with") or parser.type == "(":
-        result.options += _parse_copy_options(parser)
+        result.options += parser.enclosed_list(_parse_copy_option, parser)
     else:
         while (option := _parse_old_copy_option(parser)) is not None:
             result.options.append(option)
@@ -56,60 +53,33 @@ def parse_copy(parser: Parser) -> ast.Copy:
     return result
 
 
-def _parse_copy_options(parser: Parser) -> list[Option]:
-    """Parse COPY's option list, `(name [value | * | (list)], ...)`."""
-    parser.expect("(")
-    result = []
-    while True:
-        position = parser.position
-        option = Option(parser.label(), position=position)
-        if parser.type == "*":
-            parser.advance()
-            option.value = "*"
-        elif parser.accept("("):
-            values = [parser.option_value()]
-            while parser.accept(","):
-                values.append(parser.option_value())
-            parser.expect(")")
-            option.value = values
-        elif parser.type not in (",", ")"):
-            if parser.type == "default":
-                parser.advance()
-                option.value = "default"
-            else:
-                option.value = parser.option_value()
-        result.append(option)
-        if not parser.accept(","):
-            break
-    parser.expect(")")
-    return result
+def _parse_copy_option(parser: Parser) -> Option:
+    position = parser.position
+    option = Option(parser.label(), position=position)
+    if parser.type == "(":
+        option.value = parser.enclosed_list(parser.option_value)
+    elif parser.type not in (",", ")"):
+        option.value = parser.accept_any("*", "default") or parser.option_value()
+    return option
 
 
 def _parse_old_copy_option(parser: Parser) -> Option | None:
     """Parse one COPY option in the pre-9.0 syntax (`copy_opt_item`). Return None if none follows."""
     position = parser.position
     word = parser.type
-    if word in ("binary", "csv"):
-        parser.advance()
+    if parser.accept_any("binary", "csv"):
         return Option("format", word, position=position)
-    if word in ("freeze", "header"):
-        parser.advance()
+    if parser.accept_any("freeze", "header"):
         return Option(word, "true", position=position)
-    if word in ("delimiter", "null", "quote", "escape", "encoding"):
-        parser.advance()
+    if parser.accept_any("delimiter", "null", "quote", "escape", "encoding"):
         if word != "encoding":
             parser.accept("as")
         return Option(word, parser.string(), position=position)
-    if word == "force":
-        parser.advance()
-        if parser.accept("not"):
-            parser.expect("null")
+    if parser.accept("force"):
+        if parser.accept_phrase("not", "null"):
             return Option("force_not_null", parser.names(), position=position)
         if parser.accept("null"):
             return Option("force_null", parser.names(), position=position)
         parser.expect("quote")
-        if parser.type == "*":
-            parser.advance()
-            return Option("force_quote", "*", position=position)
-        return Option("force_quote", parser.names(), position=position)
+        return Option("force_quote", "*" if parser.accept("*") else parser.names(), position=position)
     return None

@@ -16,8 +16,7 @@ _OPTION_WORDS = ("encoding", "location", "owner", "tablespace", "template")
 @production("create database")
 def parse_create_database(parser: Parser) -> ast.Statement:
     """Parse CREATE DATABASE."""
-    position = parser.position
-    parser.expect("create", "database")
+    position = parser.begin("create", "database")
     name = parser.name()
     parser.accept("with")
     return ast.CreateDatabase(name, _parse_database_options(parser), position=position)
@@ -26,19 +25,16 @@ def parse_create_database(parser: Parser) -> ast.Statement:
 @production("alter database")
 def parse_alter_database(parser: Parser) -> ast.Statement:
     """Parse ALTER DATABASE."""
-    position = parser.position
-    parser.expect("alter", "database")
+    position = parser.begin("alter", "database")
     name = parser.name()
     if parser.type == "rename" or (parser.type == "owner" and parser.ahead() == "to"):
         return parse_alter_named(parser, "database", [name], position)
-    if parser.type == "set" and parser.ahead() == "tablespace":
-        parser.expect("set", "tablespace")
+    if parser.accept("set", "tablespace"):
         option = ast.Option("tablespace", parser.name(), position=position)
         return ast.AlterDatabase(name, [option], position=position)
     if parser.type in ("reset", "set"):
         return ast.AlterDatabase(name, setting=parse_set_or_reset(parser), position=position)
-    if parser.type == "refresh":
-        parser.expect("refresh", "collation", "version")
+    if parser.accept_phrase("refresh", "collation", "version"):
         return ast.AlterDatabase(name, refreshes_collation=True, position=position)
     parser.accept("with")
     return ast.AlterDatabase(name, _parse_database_options(parser), position=position)
@@ -47,15 +43,11 @@ def parse_alter_database(parser: Parser) -> ast.Statement:
 @production("drop database")
 def parse_drop_database(parser: Parser) -> ast.Statement:
     """Parse DROP DATABASE."""
-    position = parser.position
-    parser.expect("drop", "database")
+    position = parser.begin("drop", "database")
     if_exists = parser.if_exists()
     result = ast.DropDatabase(parser.name(), if_exists, position=position)
     if parser.accept("with") or parser.type == "(":
-        parser.expect("(", "force")
-        while parser.accept(","):
-            parser.expect("force")
-        parser.expect(")")
+        parser.enclosed_list(parser.expect, "force")
         result.force = True
     return result
 
@@ -65,8 +57,7 @@ def _parse_database_options(parser: Parser) -> list[ast.Option]:
     options: list[ast.Option] = []
     while parser.type not in ("EOF", ";"):
         start = parser.position
-        if parser.type == "connection":
-            parser.expect("connection", "limit")
+        if parser.accept_phrase("connection", "limit"):
             name = "connection_limit"
         elif parser.type in _OPTION_WORDS or parser.type == "IDENT":
             name = parser.name()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression, Target
-from frontend.sql.parser.commands.clauses import parse_index_elements
+from frontend.sql.parser.commands.clauses import parse_index_element
 from frontend.sql.parser.expressions import QUERY_START
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
@@ -25,9 +25,7 @@ def parse_insert(parser: Parser) -> ast.Insert:
         parser.expect("default", "values")
     else:
         if parser.type == "(" and not _query_after_parentheses(parser):
-            parser.advance()
-            result.columns = _parse_target_columns(parser)
-            parser.expect(")")
+            result.columns = parser.enclosed_list(_parse_target_column, parser)
         if parser.accept("overriding"):
             result.overriding = "user" if parser.one_of("user", "system") == "user" else "system"
             parser.expect("value")
@@ -48,13 +46,6 @@ def _query_after_parentheses(parser: Parser) -> bool:
     return parser.starts_query(probe) or probe > parser.index + 1
 
 
-def _parse_target_columns(parser: Parser) -> list[ast.InsertColumn]:
-    result = [_parse_target_column(parser)]
-    while parser.accept(","):
-        result.append(_parse_target_column(parser))
-    return result
-
-
 def _parse_target_column(parser: Parser) -> ast.InsertColumn:
     """Parse the target of an assignment: a column name with optional field names and subscripts."""
     result = ast.InsertColumn(parser.name(), position=parser.starts[parser.index - 1] + 1)
@@ -67,14 +58,11 @@ def _parse_target_column(parser: Parser) -> ast.InsertColumn:
 
 
 def _parse_on_conflict(parser: Parser) -> ast.OnConflict:
-    position = parser.position
-    parser.expect("on", "conflict")
+    position = parser.begin("on", "conflict")
     target = None
     if parser.type == "(":
         target = ast.ConflictTarget(position=parser.position)
-        parser.advance()
-        target.elements = parse_index_elements(parser)
-        parser.expect(")")
+        target.elements = parser.enclosed_list(parse_index_element, parser)
         if parser.accept("where"):
             target.where = parser.expression()
     elif parser.type == "on":
@@ -108,7 +96,7 @@ def _parse_assignments(parser: Parser) -> list[ast.Assignment]:
 def _parse_assignment(parser: Parser) -> ast.Assignment:
     position = parser.position
     if parser.accept("("):
-        columns = _parse_target_columns(parser)
+        columns = parser.list_of(_parse_target_column, parser)
         parser.expect(")", "=")
         value = parser.expression()
         if isinstance(value, ast.Row) and len(value.elements) != len(columns) and not ast.has_star(value):
@@ -169,8 +157,7 @@ def _parse_where_or_current_of(parser: Parser) -> Expression | None:
 
 def parse_merge(parser: Parser) -> ast.Merge:
     """Parse MERGE."""
-    position = parser.position
-    parser.expect("merge", "into")
+    position = parser.begin("merge", "into")
     target = _parse_modified_table(parser)
     parser.expect("using")
     source = parser.from_item()
@@ -183,8 +170,7 @@ def parse_merge(parser: Parser) -> ast.Merge:
 
 
 def _parse_merge_when(parser: Parser) -> ast.MergeWhen:
-    position = parser.position
-    parser.expect("when")
+    position = parser.begin("when")
     matched = not parser.accept("not")
     parser.expect("matched")
     condition = parser.expression() if parser.accept("and") else None
@@ -202,16 +188,12 @@ def _parse_merge_when(parser: Parser) -> ast.MergeWhen:
     else:
         parser.expect("insert")
         result.action = "insert"
-        if parser.accept("("):
-            result.columns = _parse_target_columns(parser)
-            parser.expect(")")
+        if parser.type == "(":
+            result.columns = parser.enclosed_list(_parse_target_column, parser)
         if parser.accept("overriding"):
             result.overriding = "user" if parser.one_of("user", "system") == "user" else "system"
             parser.expect("value")
-        if parser.accept("default"):
-            parser.expect("values")
-        else:
-            parser.expect("values")
+        if parser.expect_phrase("default values", "values") == "values":
             result.values = parser.values_row()
     return result
 
@@ -219,16 +201,10 @@ def _parse_merge_when(parser: Parser) -> ast.MergeWhen:
 @production("truncate")
 def parse_truncate(parser: Parser) -> ast.Truncate:
     """Parse TRUNCATE."""
-    position = parser.position
-    parser.expect("truncate")
+    position = parser.begin("truncate")
     parser.accept("table")
-    result = ast.Truncate([parser.table_item_bare()], position=position)
-    while parser.accept(","):
-        result.targets.append(parser.table_item_bare())
-    if parser.type in ("continue", "restart"):
-        result.restart_identity = parser.type == "restart"
-        parser.advance()
-        parser.expect("identity")
+    result = ast.Truncate(parser.list_of(parser.table_item_bare), position=position)
+    result.restart_identity = parser.phrase(("continue identity", "restart identity")) == "restart identity"
     result.cascade = parser.cascade()
     return result
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
+from frontend.sql.parser.commands.settings import parse_word_or_string
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
@@ -11,11 +12,8 @@ from frontend.sql.parser.queries import Parser
 @production("create extension")
 def parse_create_extension(parser: Parser) -> ast.Statement:
     """Parse CREATE EXTENSION."""
-    position = parser.position
-    parser.expect("create", "extension")
-    if_not_exists = parser.accept("if")
-    if if_not_exists:
-        parser.expect("not", "exists")
+    position = parser.begin("create", "extension")
+    if_not_exists = parser.accept_phrase("if", "not", "exists")
     result = ast.CreateExtension(parser.name(), if_not_exists=if_not_exists, position=position)
     parser.accept("with")
     given: set[str] = set()
@@ -28,7 +26,7 @@ def parse_create_extension(parser: Parser) -> ast.Statement:
         if option == "schema":
             result.schema = parser.name()
         elif option == "version":
-            result.release = _parse_release(parser)
+            result.release = parse_word_or_string(parser).value
         else:
             result.cascade = True
     return result
@@ -37,21 +35,14 @@ def parse_create_extension(parser: Parser) -> ast.Statement:
 @production("alter extension")
 def parse_alter_extension(parser: Parser) -> ast.Statement:
     """Parse ALTER EXTENSION."""
-    position = parser.position
-    parser.expect("alter", "extension")
+    position = parser.begin("alter", "extension")
     result = ast.AlterExtension(parser.name(), position=position)
     if parser.type in ("add", "drop"):
         raise unsupported("ALTER EXTENSION … ADD and DROP", position=position)
-    if parser.accept("set"):
-        parser.expect("schema")
+    if parser.accept_phrase("set", "schema"):
         result.schema = parser.name()
         return result
     parser.expect("update")
     if parser.accept("to"):
-        result.release = _parse_release(parser)
+        result.release = parse_word_or_string(parser).value
     return result
-
-
-def _parse_release(parser: Parser) -> str:
-    """Parse an extension version: a word or a string (`NonReservedWord_or_Sconst` in gram.y)."""
-    return parser.string() if parser.type == "STRING" else parser.non_reserved_word()

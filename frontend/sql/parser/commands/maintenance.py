@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import cast
-
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.sql.parser.commands.clauses import parse_utility_options
@@ -28,9 +26,7 @@ def parse_vacuum(parser: Parser) -> ast.Vacuum:
                 parser.advance()
                 result.options.append(Option(word, position=start))
     if parser.type in COLUMN_NAMES:
-        result.targets.append(_parse_vacuum_target(parser))
-        while parser.accept(","):
-            result.targets.append(_parse_vacuum_target(parser))
+        result.targets = parser.list_of(_parse_vacuum_target, parser)
     return result
 
 
@@ -45,10 +41,9 @@ def _parse_vacuum_target(parser: Parser) -> ast.VacuumTarget:
 @production("reindex")
 def parse_reindex(parser: Parser) -> ast.Reindex:
     """Parse REINDEX."""
-    position = parser.position
-    parser.expect("reindex")
+    position = parser.begin("reindex")
     options = parse_utility_options(parser) if parser.type == "(" else []
-    kind = cast(ast.ReindexKind, parser.one_of("index", "table", "schema", "database", "system"))
+    kind: ast.ReindexKind = parser.one_of("index", "table", "schema", "database", "system")
     result = ast.Reindex(kind, options=options, position=position)
     result.concurrently = parser.accept("concurrently")
     if result.kind in ("index", "table"):
@@ -61,8 +56,7 @@ def parse_reindex(parser: Parser) -> ast.Reindex:
 @production("cluster")
 def parse_cluster(parser: Parser) -> ast.Cluster:
     """Parse CLUSTER, including the old form `CLUSTER index ON table`."""
-    position = parser.position
-    parser.expect("cluster")
+    position = parser.begin("cluster")
     result = ast.Cluster(position=position)
     if parser.type == "(":
         result.options = parse_utility_options(parser)
@@ -84,6 +78,5 @@ def parse_cluster(parser: Parser) -> ast.Cluster:
 @production("checkpoint")
 def parse_checkpoint(parser: Parser) -> ast.Checkpoint:
     """Parse CHECKPOINT."""
-    position = parser.position
-    parser.expect("checkpoint")
+    position = parser.begin("checkpoint")
     return ast.Checkpoint(position=position)

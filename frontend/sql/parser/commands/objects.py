@@ -82,12 +82,8 @@ SCHEMA_ELEMENTS = ("table", "index", "unique", "sequence", "view", "temp", "temp
 @production("create, create user mapping")
 def parse_create(parser: Parser) -> ast.Statement:
     """Parse CREATE TABLE, VIEW or SEQUENCE with their modifiers, or skip an unsupported kind of CREATE."""
-    position = parser.position
-    parser.expect("create")
-    replace = False
-    if parser.type == "or":
-        parser.expect("or", "replace")
-        replace = True
+    position = parser.begin("create")
+    replace = parser.accept_phrase("or", "replace")
     kind = parser.type
     if kind in ("trigger", "constraint"):
         return parse_create_trigger(parser, position, replace)
@@ -96,17 +92,11 @@ def parse_create(parser: Parser) -> ast.Statement:
     persistence, written = parser.persistence()
     if parser.type in ("view", "recursive"):
         return parse_create_view(parser, position, replace, persistence)
-    if written or kind in ("table", "sequence"):
-        if replace:
-            raise parser.error()
-        if parser.type == "table":
-            return parse_create_table(parser, position, persistence)
-        if parser.type == "sequence":
-            return parse_create_sequence(parser, position, persistence)
-        raise parser.error()
-    if replace:
-        if kind in REPLACEABLE and (refused := _parse_unsupported_statement(parser, "CREATE", position)) is not None:
-            return refused
+    if not replace and parser.type == "table":
+        return parse_create_table(parser, position, persistence)
+    if not replace and parser.type == "sequence":
+        return parse_create_sequence(parser, position, persistence)
+    if written or (replace and kind not in REPLACEABLE):
         raise parser.error()
     refused = _parse_unsupported_statement(parser, "CREATE", position)
     if refused is None:
@@ -120,32 +110,25 @@ def _parse_unsupported_statement(parser: Parser, verb: str, position: int) -> as
     Return None if the current token starts none of them. Raise a syntax error if only the first keywords of one
     match.
     """
-    furthest = 0
-    for words in UNSUPPORTED_KINDS:
-        if verb != "CREATE" and words[0] == "default":
-            continue
-        furthest = max(furthest, parser.words_matching(words))
-        if all(parser.ahead(offset) == word for offset, word in enumerate(words)):
-            parser.skip_statement()
-            return ast.UnsupportedStatement(f"{verb} {' '.join(words).upper()}", position=position)
-    if furthest:
-        raise parser.error(parser.index + furthest)
-    return None
+    kind = parser.words(
+        {words: " ".join(words) for words in UNSUPPORTED_KINDS if verb == "CREATE" or words[0] != "default"}
+    )
+    if kind is None:
+        return None
+    parser.skip_statement()
+    return ast.UnsupportedStatement(f"{verb} {kind.upper()}", position=position)
 
 
 @production("create schema")
 def parse_create_schema(parser: Parser) -> ast.CreateSchema:
     """Parse CREATE SCHEMA."""
-    position = parser.position
-    parser.expect("create", "schema")
+    position = parser.begin("create", "schema")
     if_not_exists = parser.if_not_exists()
     result = ast.CreateSchema(None, if_not_exists=if_not_exists, position=position)
+    if parser.type != "authorization":
+        result.name = parser.name()
     if parser.accept("authorization"):
         result.authorization = parse_role(parser)
-    else:
-        result.name = parser.name()
-        if parser.accept("authorization"):
-            result.authorization = parse_role(parser)
     while parser.type in ("create", "grant"):
         start = parser.position
         if if_not_exists:
@@ -159,8 +142,7 @@ def parse_create_schema(parser: Parser) -> ast.CreateSchema:
 @production("alter, alter user mapping")
 def parse_unsupported_alter(parser: Parser) -> ast.Statement:
     """Skip an unsupported kind of ALTER, or raise a syntax error."""
-    position = parser.position
-    parser.expect("alter")
+    position = parser.begin("alter")
     refused = _parse_unsupported_statement(parser, "ALTER", position)
     if refused is None:
         raise parser.error()
@@ -190,100 +172,64 @@ def _operator_signature(parser: Parser) -> ast.FunctionSignature:
 @production("drop, drop user mapping")
 def parse_drop(parser: Parser) -> ast.Statement:
     """Parse DROP of any object except a database or role."""
-    position = parser.position
-    parser.expect("drop")
-    if parser.type in FUNCTION_KINDS:
-        kind = parser.type
-        parser.advance()
-        result = ast.Drop(kind, position=position)
-        result.if_exists = parser.if_exists()
-        result.functions = [parse_function_signature(parser, aggregate=kind == "aggregate")]
-        while parser.accept(","):
-            result.functions.append(parse_function_signature(parser, aggregate=kind == "aggregate"))
-        result.cascade = parser.cascade()
-        return result
-    if parser.type == "cast" or (parser.type == "operator" and parser.ahead() not in ("class", "family")):
-        result = ast.Drop(parser.one_of("cast", "operator"), position=position)
-        result.if_exists = parser.if_exists()
-        result.functions = [_cast_signature(parser) if result.kind == "cast" else _operator_signature(parser)]
-        while result.kind == "operator" and parser.accept(","):
-            result.functions.append(_operator_signature(parser))
-        result.cascade = parser.cascade()
-        return result
-    if parser.type in ("type", "domain"):
-        result = ast.Drop(parser.type, position=position)
-        parser.advance()
-        result.if_exists = parser.if_exists()
-        result.objects = [parser.type_name().names]
-        while parser.accept(","):
-            result.objects.append(parser.type_name().names)
-        result.cascade = parser.cascade()
-        return result
-    if parser.type in ON_RELATION:
-        result = ast.Drop(parser.type, position=position)
-        parser.advance()
-        result.if_exists = parser.if_exists()
+    position = parser.begin("drop")
+    named = SIMPLE_DROPS | QUALIFIED_DROPS
+    kind = parser.accept_any(*FUNCTION_KINDS, *ON_RELATION, "cast", "type", "domain") or parser.words(
+        named, strict=False
+    )
+    if kind is None and parser.ahead() not in ("class", "family"):
+        kind = parser.accept_any("operator")
+    if kind is None:
+        refused = _parse_unsupported_statement(parser, "DROP", position)
+        if refused is None:
+            parser.words(named)
+            raise parser.error()
+        return refused
+    result = ast.Drop(kind, position=position)
+    result.concurrently = kind == "index" and parser.accept("concurrently")
+    result.if_exists = parser.if_exists()
+    if kind in FUNCTION_KINDS:
+        result.functions = parser.list_of(parse_function_signature, parser, aggregate=kind == "aggregate")
+    elif kind == "cast":
+        result.functions = [_cast_signature(parser)]
+    elif kind == "operator":
+        result.functions = parser.list_of(_operator_signature, parser)
+    elif kind in ("type", "domain"):
+        result.objects = [name.names for name in parser.list_of(parser.type_name)]
+    elif kind in ON_RELATION:
         name = parser.name()
         parser.expect("on")
         result.objects = [[*parser.qualified_name(), name]]
-        result.cascade = parser.cascade()
-        return result
-    simple = parser.words(SIMPLE_DROPS, strict=False)
-    if simple is not None:
-        result = ast.Drop(simple, position=position)
-        result.if_exists = parser.if_exists()
+    elif kind in SIMPLE_DROPS.values():
         result.objects = [[name] for name in parser.names()]
-        result.cascade = parser.cascade()
-        return result
-    qualified = parser.words(QUALIFIED_DROPS, strict=False)
-    if qualified is not None:
-        result = ast.Drop(qualified, position=position)
-        if qualified == "index":
-            result.concurrently = parser.accept("concurrently")
-        result.if_exists = parser.if_exists()
+    else:
         result.objects = parser.qualified_names()
-        result.cascade = parser.cascade()
-        return result
-    refused = _parse_unsupported_statement(parser, "DROP", position)
-    if refused is None:
-        parser.words({**SIMPLE_DROPS, **QUALIFIED_DROPS})
-        raise parser.error()
-    return refused
+    result.cascade = parser.cascade()
+    return result
 
 
 @production("comment")
 def parse_comment(parser: Parser) -> ast.Comment:
     """Parse COMMENT ON."""
-    position = parser.position
-    parser.expect("comment", "on")
-    result = ast.Comment("", [], None, position=position)
+    position = parser.begin("comment", "on")
     kind = parser.type
-    if kind in FUNCTION_KINDS:
-        parser.advance()
-        result.kind = kind
+    result = ast.Comment(kind, [], None, position=position)
+    if parser.accept_any(*FUNCTION_KINDS):
         result.function = parse_function_signature(parser, aggregate=kind == "aggregate")
         result.names = result.function.names
-    elif kind in ("type", "domain"):
-        parser.advance()
-        result.kind = kind
+    elif parser.accept_any("type", "domain"):
         result.type = parser.type_name()
         result.names = result.type.names
-    elif kind == "column":
-        parser.advance()
-        result.kind = kind
+    elif parser.accept("column"):
         result.names = parser.qualified_name()
-    elif kind in ("constraint", *ON_RELATION):
-        parser.advance()
-        result.kind = kind
+    elif parser.accept_any("constraint", *ON_RELATION):
         name = parser.name()
         parser.expect("on")
         if kind == "constraint" and parser.type == "domain" and parser.ahead() in COLUMN_NAMES:
             parser.advance()
             result.kind = "domain constraint"
         result.names = [*parser.qualified_name(), name]
-    elif kind in ("database", "role", "tablespace", "subscription"):
-        parser.advance()
-        result.kind = kind
+    elif parser.accept_any("database", "role", "tablespace", "subscription"):
         result.names = [parser.name()]
     elif kind in ("cast", "operator", "large", "transform"):
         raise unsupported(f"COMMENT ON {kind.upper()}", position=position)
@@ -297,18 +243,14 @@ def parse_comment(parser: Parser) -> ast.Comment:
         parser.words(SIMPLE_DROPS)
         raise parser.error()
     parser.expect("is")
-    if parser.type == "null":
-        parser.advance()
-    else:
-        result.text = parser.string()
+    result.text = None if parser.accept("null") else parser.string()
     return result
 
 
 @production("security")
 def parse_security_label(parser: Parser) -> ast.SecurityLabel | ast.UnsupportedStatement:
     """Parse SECURITY LABEL. Only the provider `boreal` is supported, and only on tables and views."""
-    position = parser.position
-    parser.expect("security", "label")
+    position = parser.begin("security", "label")
     if parser.accept("for") and parser.name() == "boreal":
         parser.expect("on")
         if (kind := parser.words(QUALIFIED_DROPS, strict=False)) in ("table", "view", "materialized view"):
@@ -322,8 +264,7 @@ def parse_security_label(parser: Parser) -> ast.SecurityLabel | ast.UnsupportedS
 @production("alter schema")
 def parse_alter_schema(parser: Parser) -> ast.Statement:
     """Parse ALTER SCHEMA."""
-    position = parser.position
-    parser.expect("alter", "schema")
+    position = parser.begin("alter", "schema")
     return parse_alter_named(parser, "schema", [parser.name()], position)
 
 

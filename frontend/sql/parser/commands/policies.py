@@ -10,14 +10,19 @@ from frontend.sql.parser.commands.clauses import parse_roles
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 
-COMMANDS = ("all", "select", "insert", "update", "delete")
+COMMANDS: dict[str, Literal["*", "r", "a", "w", "d"]] = {
+    "all": "*",
+    "select": "r",
+    "insert": "a",
+    "update": "w",
+    "delete": "d",
+}
 
 
 @production("create policy")
 def parse_create_policy(parser: Parser) -> ast.Statement:
     """Parse CREATE POLICY."""
-    position = parser.position
-    parser.expect("create", "policy")
+    position = parser.begin("create", "policy")
     name = parser.name()
     parser.expect("on")
     result = ast.CreatePolicy(name, parser.relation(), position=position)
@@ -32,8 +37,7 @@ def parse_create_policy(parser: Parser) -> ast.Statement:
             )
         result.permissive = word == "permissive"
     if parser.accept("for"):
-        word = parser.one_of(*COMMANDS)
-        result.command = _command(word)
+        result.command = COMMANDS[parser.one_of(*COMMANDS)]
     if parser.accept("to"):
         result.roles = parse_roles(parser)
     result.using, result.check = _parse_policy_expressions(parser)
@@ -43,8 +47,7 @@ def parse_create_policy(parser: Parser) -> ast.Statement:
 @production("alter policy")
 def parse_alter_policy(parser: Parser) -> ast.Statement:
     """Parse ALTER POLICY."""
-    position = parser.position
-    parser.expect("alter", "policy")
+    position = parser.begin("alter", "policy")
     if_exists = parser.if_exists()
     name = parser.name()
     parser.expect("on")
@@ -61,25 +64,6 @@ def parse_alter_policy(parser: Parser) -> ast.Statement:
 
 def _parse_policy_expressions(parser: Parser) -> tuple[ast.Expression | None, ast.Expression | None]:
     """Parse `[USING (...)] [WITH CHECK (...)]` and return (using, check), with None for an absent clause."""
-    found: list[ast.Expression | None] = []
-    for words in (("using",), ("with", "check")):
-        expression = None
-        if parser.accept(*words):
-            parser.expect("(")
-            expression = parser.expression()
-            parser.expect(")")
-        found.append(expression)
-    return found[0], found[1]
-
-
-def _command(word: str) -> Literal["*", "r", "a", "w", "d"]:
-    match word:
-        case "select":
-            return "r"
-        case "insert":
-            return "a"
-        case "update":
-            return "w"
-        case "delete":
-            return "d"
-    return "*"
+    using = parser.enclosed(parser.expression) if parser.accept("using") else None
+    check = parser.enclosed(parser.expression) if parser.accept("with", "check") else None
+    return using, check

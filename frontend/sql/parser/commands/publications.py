@@ -29,16 +29,14 @@ class _Item(NamedTuple):
 @production("create publication")
 def parse_create_publication(parser: Parser) -> ast.Statement:
     """Parse CREATE PUBLICATION."""
-    position = parser.position
-    parser.expect("create", "publication")
+    position = parser.begin("create", "publication")
     result = ast.CreatePublication(parser.name(), position=position)
     items = []
     if parser.accept("for"):
-        if parser.accept("all"):
-            parser.expect("tables")
+        if parser.accept_phrase("all", "tables"):
             result.all_tables = True
         else:
-            items = _parse_publication_items(parser)
+            items = parser.list_of(_parse_publication_item, parser)
     if parser.accept("with"):
         result.options = parse_definition(parser)
     result.tables, result.schemas = _by_kind(items)
@@ -48,34 +46,16 @@ def parse_create_publication(parser: Parser) -> ast.Statement:
 @production("alter publication")
 def parse_alter_publication(parser: Parser) -> ast.Statement:
     """Parse ALTER PUBLICATION."""
-    position = parser.position
-    parser.expect("alter", "publication")
+    position = parser.begin("alter", "publication")
     name = parser.name()
     if parser.type in ("rename", "owner"):
         return parse_alter_named(parser, "publication", [name], position)
     if parser.type == "set" and parser.ahead() == "(":
         parser.advance()
         return ast.AlterPublication(name, "options", options=parse_definition(parser), position=position)
-    result = ast.AlterPublication(name, position=position)
-    match parser.one_of("add", "set", "drop"):
-        case "add":
-            result.action = "add"
-        case "drop":
-            result.action = "drop"
-    result.tables, result.schemas = _by_kind(_parse_publication_items(parser))
+    result = ast.AlterPublication(name, parser.one_of("add", "set", "drop"), position=position)
+    result.tables, result.schemas = _by_kind(parser.list_of(_parse_publication_item, parser))
     return result
-
-
-def _parse_publication_items(parser: Parser) -> list[_Item]:
-    """Parse a publication's list of tables and schemas (`pub_obj_list` in gram.y).
-
-    An element is `TABLE t [(columns)] [WHERE (...)]` or `TABLES IN SCHEMA s`. Following elements of the same kind
-    can omit the keywords.
-    """
-    items = [_parse_publication_item(parser)]
-    while parser.accept(","):
-        items.append(_parse_publication_item(parser))
-    return items
 
 
 def _parse_publication_item(parser: Parser) -> _Item:
@@ -97,9 +77,7 @@ def _parse_publication_item(parser: Parser) -> _Item:
     if parser.type == "(":
         table.columns = parser.names_in_parentheses()
     if parser.accept("where"):
-        parser.expect("(")
-        table.condition = parser.expression()
-        parser.expect(")")
+        table.condition = parser.enclosed(parser.expression)
     return _Item(kind, table, plain, position)
 
 

@@ -12,21 +12,7 @@ from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS
 
-ROLE_FLAGS = {
-    "superuser": ("superuser", "true"),
-    "nosuperuser": ("superuser", "false"),
-    "createrole": ("createrole", "true"),
-    "nocreaterole": ("createrole", "false"),
-    "replication": ("replication", "true"),
-    "noreplication": ("replication", "false"),
-    "createdb": ("createdb", "true"),
-    "nocreatedb": ("createdb", "false"),
-    "login": ("login", "true"),
-    "nologin": ("login", "false"),
-    "bypassrls": ("bypassrls", "true"),
-    "nobypassrls": ("bypassrls", "false"),
-    "noinherit": ("inherit", "false"),
-}
+ROLE_FLAGS = ("superuser", "createrole", "replication", "createdb", "login", "bypassrls")
 # Keywords after GRANT ... ON → object kind.
 GRANT_KINDS = {
     ("table",): "table",
@@ -58,18 +44,13 @@ ALL_IN_SCHEMA = {
 @production("create role, create user, create group")
 def parse_create_role(parser: Parser) -> ast.CreateRole:
     """Parse CREATE ROLE."""
-    position = parser.position
-    parser.expect("create")
-    kind: Literal["role", "user", "group"] = (
-        "role" if parser.type == "role" else "user" if parser.type == "user" else "group"
-    )
-    parser.advance()
+    position = parser.begin("create")
+    kind: Literal["role", "user", "group"] = parser.one_of("role", "user", "group")
     role = parse_role(parser)
+    if role.kind == "public":
+        raise SqlError("42939", 'role name "public" is reserved', position=role.position)
     if role.kind != "name":
-        word = role.kind if role.kind != "public" else "public"
-        if role.kind == "public":
-            raise SqlError("42939", f'role name "{word}" is reserved', position=role.position)
-        raise SqlError("42939", f"{word.upper()} cannot be used as a role name here", position=role.position)
+        raise SqlError("42939", f"{role.kind.upper()} cannot be used as a role name here", position=role.position)
     parser.accept("with")
     result = ast.CreateRole(kind, role.name, position=position)
     while (option := _parse_role_option(parser, creating=True)) is not None:
@@ -81,13 +62,9 @@ def _parse_role_option(parser: Parser, *, creating: bool) -> ast.Option | None:
     """Parse one option of CREATE ROLE or ALTER ROLE. Return None if no option follows."""
     position = parser.position
     word = parser.type
-    if word == "password":
-        parser.advance()
-        if parser.accept("null"):
-            return ast.Option("password", None, position=position)
-        return ast.Option("password", parser.string(), position=position)
-    if word in ("encrypted", "unencrypted"):
-        parser.advance()
+    if parser.accept("password"):
+        return ast.Option("password", None if parser.accept("null") else parser.string(), position=position)
+    if parser.accept_any("encrypted", "unencrypted"):
         parser.expect("password")
         if word == "unencrypted":
             raise SqlError(
@@ -97,34 +74,27 @@ def _parse_role_option(parser: Parser, *, creating: bool) -> ast.Option | None:
                 position=position,
             )
         return ast.Option("password", parser.string(), position=position)
-    if word == "inherit":
-        parser.advance()
+    if parser.accept("inherit"):
         return ast.Option("inherit", "true", position=position)
-    if word == "connection":
-        parser.expect("connection", "limit")
+    if parser.accept_phrase("connection", "limit"):
         return ast.Option("connection limit", str(parser.signed_integer()), position=position)
-    if word == "valid":
-        parser.expect("valid", "until")
+    if parser.accept_phrase("valid", "until"):
         return ast.Option("valid until", parser.string(), position=position)
-    if word == "user":
-        parser.advance()
+    if parser.accept("user"):
         return ast.Option("role", _parse_role_names(parser), position=position)
     if word == "IDENT":
         name = parser.values[parser.index]
-        if name in ROLE_FLAGS:
+        flag = name.removeprefix("no")
+        if flag in ROLE_FLAGS or name == "noinherit":
             parser.advance()
-            flag, value = ROLE_FLAGS[name]
-            return ast.Option(flag, value, position=position)
+            return ast.Option(flag, "true" if flag == name else "false", position=position)
         raise SqlError("42601", f'unrecognized role option "{name}"', position=position)
     if creating:
-        if word == "sysid":
-            parser.advance()
+        if parser.accept("sysid"):
             return ast.Option("sysid", str(parser.integer()), position=position)
-        if word in ("admin", "role"):
-            parser.advance()
+        if parser.accept_any("admin", "role"):
             return ast.Option(word, _parse_role_names(parser), position=position)
-        if word == "in":
-            parser.advance()
+        if parser.accept("in"):
             parser.one_of("role", "group")
             return ast.Option("in role", _parse_role_names(parser), position=position)
     return None
@@ -137,16 +107,14 @@ def _parse_role_names(parser: Parser) -> list[str]:
 @production("alter role, alter user, alter group")
 def parse_alter_role(parser: Parser) -> ast.Statement:
     """Parse ALTER ROLE."""
-    position = parser.position
-    parser.expect("alter")
+    position = parser.begin("alter")
     group = parser.type == "group"
     parser.advance()
     if parser.type == "all" and not group:
         parser.advance()
         return _parse_role_setting(parser, None, position)
     role = parse_role(parser)
-    if parser.type == "rename":
-        parser.expect("rename", "to")
+    if parser.accept_phrase("rename", "to"):
         return ast.Rename("role", parser.non_reserved_word(), names=[role.name], position=position)
     if group:
         add = parser.one_of("add", "drop") == "add"
@@ -165,18 +133,14 @@ def parse_alter_role(parser: Parser) -> ast.Statement:
 
 def _parse_role_setting(parser: Parser, role: ast.RoleName | None, position: int) -> ast.AlterRoleSetting:
     """Parse `[IN DATABASE name] {SET | RESET} ...` of ALTER ROLE. `role` is None for ALL."""
-    database = None
-    if parser.accept("in"):
-        parser.expect("database")
-        database = parser.name()
+    database = parser.name() if parser.accept_phrase("in", "database") else None
     return ast.AlterRoleSetting(role, database, parse_set_or_reset(parser), position=position)
 
 
 @production("reassign")
 def parse_reassign(parser: Parser) -> ast.ReassignOwned:
     """Parse REASSIGN OWNED."""
-    position = parser.position
-    parser.expect("reassign", "owned", "by")
+    position = parser.begin("reassign", "owned", "by")
     roles = parse_roles(parser)
     parser.expect("to")
     return ast.ReassignOwned(roles, parse_role(parser), position=position)
@@ -198,16 +162,13 @@ def parse_iam_grant(parser: Parser) -> ast.IamGrant:
 @production("grant")
 def parse_grant(parser: Parser) -> ast.Statement:
     """Parse GRANT."""
-    position = parser.position
-    parser.expect("grant")
+    position = parser.begin("grant")
     privileges = _parse_privileges(parser)
     if parser.type == "on":
         result = _parse_grant_on(parser, True, privileges, position)
         parser.expect("to")
         result.grantees = _parse_grantees(parser)
-        if parser.type == "with":
-            parser.expect("with", "grant", "option")
-            result.grant_option = True
+        result.grant_option = parser.accept_phrase("with", "grant", "option")
         result.granted_by = _parse_granted_by(parser)
         return result
     if not privileges or privileges[0].name is None:
@@ -215,9 +176,7 @@ def parse_grant(parser: Parser) -> ast.Statement:
     parser.expect("to")
     role_grant = ast.GrantRole(True, _parse_role_privileges(parser, privileges), parse_roles(parser), position=position)
     if parser.accept("with"):
-        role_grant.options.append(_parse_role_grant_option(parser))
-        while parser.accept(","):
-            role_grant.options.append(_parse_role_grant_option(parser))
+        role_grant.options = parser.list_of(_parse_role_grant_option, parser)
     role_grant.granted_by = _parse_granted_by(parser)
     return role_grant
 
@@ -235,14 +194,12 @@ def _parse_role_grant_option(parser: Parser) -> ast.Option:
 @production("revoke")
 def parse_revoke(parser: Parser) -> ast.Statement:
     """Parse REVOKE."""
-    position = parser.position
-    parser.expect("revoke")
+    position = parser.begin("revoke")
     option_for = None
     if parser.type in COLUMN_NAMES and parser.ahead() == "option":
         option_for = parser.label()
         parser.expect("option", "for")
-    elif parser.type == "grant":
-        parser.expect("grant", "option", "for")
+    elif parser.accept_phrase("grant", "option", "for"):
         option_for = "grant"
     privileges = _parse_privileges(parser)
     if parser.type == "on":
@@ -274,22 +231,14 @@ def _parse_privileges(parser: Parser) -> list[ast.Privilege]:
         if parser.type == "(":
             return [ast.Privilege(None, parser.names_in_parentheses(), position=position)]
         return []
-    result = [_parse_privilege(parser)]
-    while parser.accept(","):
-        result.append(_parse_privilege(parser))
-    return result
+    return parser.list_of(_parse_privilege, parser)
 
 
 def _parse_privilege(parser: Parser) -> ast.Privilege:
     position = parser.position
-    if parser.type == "alter":
-        parser.expect("alter", "system")
+    if parser.accept_phrase("alter", "system"):
         return ast.Privilege("alter system", position=position)
-    if parser.type in ("select", "references", "create"):
-        name = parser.type
-        parser.advance()
-    else:
-        name = parser.name()
+    name = parser.accept_any("select", "references", "create") or parser.name()
     columns = parser.names_in_parentheses() if parser.type == "(" else []
     return ast.Privilege(name, columns, position=position)
 
@@ -317,31 +266,23 @@ def _parse_grant_on(parser: Parser, grant: bool, privileges: list[ast.Privilege]
         result.all_in_schema = True
         result.objects = [[name] for name in parser.names()]
         return result
-    kind = None
-    if parser.type in ("table", "foreign") or parser.ahead() in LABELS - RESERVED_AFTER_OBJECTS:
-        kind = parser.words(GRANT_KINDS, strict=parser.type == "foreign")
+    kind = (
+        parser.words(GRANT_KINDS, strict=parser.type == "foreign")
+        if parser.type in ("table", "foreign") or parser.ahead() in LABELS - RESERVED_AFTER_OBJECTS
+        else None
+    )
+    result.object_kind = kind or "table"
     if kind in ("function", "procedure", "routine"):
-        result.object_kind = kind
-        result.functions = [parse_function_signature(parser)]
-        while parser.accept(","):
-            result.functions.append(parse_function_signature(parser))
+        result.functions = parser.list_of(parse_function_signature, parser)
     elif kind == "parameter":
-        result.object_kind = kind
-        result.objects = [[parse_variable_name(parser)]]
-        while parser.accept(","):
-            result.objects.append([parse_variable_name(parser)])
+        result.objects = [[name] for name in parser.list_of(parse_variable_name, parser)]
     elif kind == "large object":
-        result.object_kind = kind
-        result.objects = [[parser.number_text()]]
-        while parser.accept(","):
-            result.objects.append([parser.number_text()])
+        result.objects = [[number] for number in parser.list_of(parser.number_text)]
     elif kind in (None, "table", "sequence"):
-        result.object_kind = kind or "table"
         for relation in parser.relations():
             parts = (relation.catalog, relation.schema, relation.name)
             result.objects.append([part for part in parts if part is not None])
     else:
-        result.object_kind = kind
         result.objects = parser.qualified_names()
     return result
 
@@ -356,22 +297,17 @@ def _parse_grantees(parser: Parser) -> list[ast.RoleName]:
 
 
 def _parse_granted_by(parser: Parser) -> ast.RoleName | None:
-    if parser.type == "granted":
-        parser.expect("granted", "by")
-        return parse_role(parser)
-    return None
+    return parse_role(parser) if parser.accept_phrase("granted", "by") else None
 
 
 @production("alter default")
 def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges:
     """Parse ALTER DEFAULT PRIVILEGES."""
-    position = parser.position
-    parser.expect("alter", "default", "privileges")
+    position = parser.begin("alter", "default", "privileges")
     roles: list[ast.RoleName] = []
     schemas: list[str] = []
     while parser.type in ("in", "for"):
-        if parser.accept("in"):
-            parser.expect("schema")
+        if parser.accept_phrase("in", "schema"):
             schemas += parser.names()
         else:
             parser.expect("for")
@@ -379,10 +315,7 @@ def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges
             roles += parse_roles(parser)
     start = parser.position
     grant = parser.one_of("grant", "revoke") == "grant"
-    grant_option = False
-    if not grant and parser.type == "grant":
-        parser.expect("grant", "option", "for")
-        grant_option = True
+    grant_option = not grant and parser.accept_phrase("grant", "option", "for")
     privileges = _parse_privileges(parser)
     parser.expect("on")
     kinds = {**ALL_IN_SCHEMA, "types": "type", "schemas": "schema"}
@@ -391,9 +324,7 @@ def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges
     parser.expect("to" if grant else "from")
     action.grantees = _parse_grantees(parser)
     if grant:
-        if parser.type == "with":
-            parser.expect("with", "grant", "option")
-            grant_option = True
+        grant_option = parser.accept_phrase("with", "grant", "option")
     else:
         action.cascade = parser.cascade()
     action.grant_option = grant_option
@@ -403,16 +334,14 @@ def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges
 @production("drop owned")
 def parse_drop_owned(parser: Parser) -> ast.DropOwned:
     """Parse DROP OWNED."""
-    position = parser.position
-    parser.expect("drop", "owned", "by")
+    position = parser.begin("drop", "owned", "by")
     return ast.DropOwned(parse_roles(parser), parser.cascade(), position=position)
 
 
 @production("drop role, drop user, drop group")
 def parse_drop_role(parser: Parser) -> ast.DropRole:
     """Parse DROP ROLE, DROP USER or DROP GROUP."""
-    position = parser.position
-    parser.expect("drop")
+    position = parser.begin("drop")
     parser.one_of("role", "user", "group")
     if_exists = parser.if_exists()
     return ast.DropRole(parse_roles(parser), if_exists, position=position)

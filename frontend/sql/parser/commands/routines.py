@@ -49,8 +49,7 @@ def parse_create_routine(parser: Parser, position: int, replace: bool) -> ast.St
     returns = None
     if kind == "function" and parser.type == "returns" and parser.ahead() != "null":
         parser.advance()
-        if parser.accept("table"):
-            parser.expect("(")
+        if parser.accept_phrase("table", "("):
             while True:
                 start, name = parser.position, parser.type_function_name()
                 parameters.append(ast.RoutineParameter(name, parse_function_type(parser), "t", position=start))
@@ -175,15 +174,12 @@ def _parse_aggregate_value(parser: Parser) -> ast.TypeName | str:
 @production("alter function, alter procedure, alter routine, alter aggregate")
 def parse_alter_routine(parser: Parser) -> ast.AlterRoutine:
     """Parse ALTER FUNCTION, PROCEDURE, ROUTINE or AGGREGATE."""
-    position = parser.position
-    parser.expect("alter")
+    position = parser.begin("alter")
     kind = parser.one_of("function", "procedure", "routine", "aggregate")
     result = ast.AlterRoutine(kind, parse_function_signature(parser, aggregate=kind == "aggregate"), position=position)
-    if parser.accept("rename"):
-        parser.expect("to")
+    if parser.accept_phrase("rename", "to"):
         result.new_name = parser.name()
-    elif parser.accept("owner"):
-        parser.expect("to")
+    elif parser.accept_phrase("owner", "to"):
         result.owner = parse_role(parser)
     elif parser.type == "set" and parser.ahead() == "schema" and parser.ahead(2) != "STRING":
         parser.expect("set", "schema")

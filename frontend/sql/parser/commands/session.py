@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Literal
-
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
-from frontend.sql.parser.commands.clauses import parse_utility_options
+from frontend.sql.parser.commands.clauses import parse_function_name, parse_utility_options
 from frontend.sql.parser.commands.settings import parse_word_or_string
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
-from frontend.sql.parser.token_stream import COLUMN_NAMES, TYPE_FUNCTION_NAMES
+from frontend.sql.parser.token_stream import COLUMN_NAMES
 
 
 @production("prepare")
 def parse_prepare(parser: Parser) -> ast.Statement:
     """Parse PREPARE."""
-    position = parser.position
-    parser.expect("prepare")
+    position = parser.begin("prepare")
     name = parser.name()
-    types = []
-    if parser.accept("("):
-        types = [parser.type_name()]
-        while parser.accept(","):
-            types.append(parser.type_name())
-        parser.expect(")")
+    types = parser.enclosed_list(parser.type_name) if parser.type == "(" else []
     parser.expect("as")
     return ast.Prepare(name, types, parser.reading_statement(), position=position)
 
@@ -32,8 +24,7 @@ def parse_prepare(parser: Parser) -> ast.Statement:
 @production("execute")
 def parse_execute(parser: Parser) -> ast.Execute:
     """Parse EXECUTE."""
-    position = parser.position
-    parser.expect("execute")
+    position = parser.begin("execute")
     result = ast.Execute(parser.name(), position=position)
     if parser.accept("("):
         result.arguments = parser.expressions()
@@ -44,8 +35,7 @@ def parse_execute(parser: Parser) -> ast.Execute:
 @production("deallocate")
 def parse_deallocate(parser: Parser) -> ast.Deallocate:
     """Parse DEALLOCATE."""
-    position = parser.position
-    parser.expect("deallocate")
+    position = parser.begin("deallocate")
     if parser.type == "prepare" and (parser.ahead() in COLUMN_NAMES or parser.ahead() == "all"):
         parser.advance()
     if parser.accept("all"):
@@ -56,16 +46,14 @@ def parse_deallocate(parser: Parser) -> ast.Deallocate:
 @production("declare")
 def parse_declare(parser: Parser) -> ast.DeclareCursor:
     """Parse DECLARE."""
-    position = parser.position
-    parser.expect("declare")
+    position = parser.begin("declare")
     result = ast.DeclareCursor(parser.name(), ast.Select(), position=position)
     while True:
         if parser.accept("binary"):
             result.binary = True
         elif parser.accept("scroll"):
             result.scroll = True
-        elif parser.type == "no":
-            parser.expect("no", "scroll")
+        elif parser.accept_phrase("no", "scroll"):
             result.scroll = False
         elif parser.accept("insensitive"):
             result.insensitive = True
@@ -74,10 +62,7 @@ def parse_declare(parser: Parser) -> ast.DeclareCursor:
         else:
             break
     parser.expect("cursor")
-    if parser.type in ("with", "without"):
-        result.hold = parser.type == "with"
-        parser.advance()
-        parser.expect("hold")
+    result.hold = parser.phrase(("with hold", "without hold")) == "with hold"
     parser.expect("for")
     start = parser.index
     result.query = parser.whole_query(parser.query(), start)
@@ -106,18 +91,15 @@ def parse_fetch(parser: Parser) -> ast.Fetch:
         elif word != "next":
             result.direction, result.count = "absolute", 1 if word == "first" else -1
     elif word in ("absolute", "relative"):
-        parser.advance()
-        result.direction = "absolute" if word == "absolute" else "relative"
+        result.direction = parser.one_of("absolute", "relative")
         result.count = parser.signed_integer()
     elif word in ("forward", "backward"):
-        parser.advance()
-        result.direction = "forward" if word == "forward" else "backward"
+        result.direction = parser.one_of("forward", "backward")
         if parser.accept("all"):
             result.count = None
         elif parser.type in ("INTEGER", "+", "-"):
             result.count = parser.signed_integer()
-    if parser.type in ("from", "in"):
-        parser.advance()
+    parser.accept_any("from", "in")
     result.cursor = parser.name()
     return result
 
@@ -125,8 +107,7 @@ def parse_fetch(parser: Parser) -> ast.Fetch:
 @production("close")
 def parse_close(parser: Parser) -> ast.CloseCursor:
     """Parse CLOSE."""
-    position = parser.position
-    parser.expect("close")
+    position = parser.begin("close")
     if parser.accept("all"):
         return ast.CloseCursor(None, position=position)
     return ast.CloseCursor(parser.name(), position=position)
@@ -135,8 +116,7 @@ def parse_close(parser: Parser) -> ast.CloseCursor:
 @production("explain")
 def parse_explain(parser: Parser) -> ast.Explain:
     """Parse EXPLAIN."""
-    position = parser.position
-    parser.expect("explain")
+    position = parser.begin("explain")
     options = []
     if parser.type == "(" and _is_option_list(parser):
         options = parse_utility_options(parser)
@@ -172,17 +152,10 @@ def _parse_explainable(parser: Parser) -> ast.Statement:
 @production("discard")
 def parse_discard(parser: Parser) -> ast.Discard:
     """Parse DISCARD."""
-    position = parser.position
-    parser.expect("discard")
-    word = parser.one_of("all", "temp", "temporary", "plans", "sequences")
-    target: Literal["all", "plans", "sequences", "temporary"] = "temporary"
-    if word == "all":
-        target = "all"
-    elif word == "plans":
-        target = "plans"
-    elif word == "sequences":
-        target = "sequences"
-    return ast.Discard(target, position=position)
+    position = parser.begin("discard")
+    if parser.accept("temp"):
+        return ast.Discard("temporary", position=position)
+    return ast.Discard(parser.one_of("all", "temporary", "plans", "sequences"), position=position)
 
 
 @production("listen, notify, unlisten")
@@ -205,23 +178,11 @@ def parse_listen(parser: Parser) -> ast.Statement:
 @production("call")
 def parse_call(parser: Parser) -> ast.Call:
     """Parse CALL."""
-    position = parser.position
-    parser.expect("call")
+    position = parser.begin("call")
     start = parser.position
-    if parser.type in COLUMN_NAMES and (parser.type in TYPE_FUNCTION_NAMES or parser.ahead() == "."):
-        names = parser.qualified_name()
-    elif parser.type in COLUMN_NAMES:
-        raise parser.error(parser.index + 1)
-    elif parser.type in TYPE_FUNCTION_NAMES:
-        names = [parser.type_function_name()]
-    else:
-        raise parser.error()
-    if parser.type != "(":
-        raise parser.error()
-    call = ast.FunctionCall(names, position=start)
+    call = ast.FunctionCall(parse_function_name(parser), position=start)
     parser.expect("(")
-    if parser.type == "*":
-        parser.advance()
+    if parser.accept("*"):
         call.star = True
     elif parser.type != ")":
         parser.call_arguments(call)
@@ -232,8 +193,7 @@ def parse_call(parser: Parser) -> ast.Call:
 @production("do")
 def parse_do(parser: Parser) -> ast.Do:
     """Parse DO."""
-    position = parser.position
-    parser.expect("do")
+    position = parser.begin("do")
     language, body = None, None
     while parser.type in ("STRING", "language"):
         if parser.type == "STRING":

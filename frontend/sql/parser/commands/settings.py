@@ -15,24 +15,15 @@ from frontend.sql.parser.queries import Parser
 @production("set")
 def parse_set(parser: Parser) -> ast.Statement:
     """Parse SET, including SET TRANSACTION and SET CONSTRAINTS."""
-    position = parser.position
-    parser.expect("set")
+    position = parser.begin("set")
     if parser.type == "constraints" and parser.ahead() not in ("to", "=", "."):
         parser.advance()
         constraints = [] if parser.accept("all") else parser.relations()
         deferred = parser.one_of("deferred", "immediate") == "deferred"
-        no_action = deferred and not constraints and bool(parser.accept("no"))
-        if no_action:
-            parser.expect("action")
+        no_action = deferred and not constraints and parser.accept_phrase("no", "action")
         return ast.SetConstraints(constraints, deferred, no_action, position=position)
-    local = False
-    session = False
-    if parser.type == "local" and parser.ahead() not in ("to", "=", ".", "from"):
-        parser.advance()
-        local = True
-    elif parser.type == "session" and parser.ahead() not in ("to", "=", ".", "from", "authorization"):
-        parser.advance()
-        session = True
+    local = parser.ahead() not in ("to", "=", ".", "from") and parser.accept("local")
+    session = not local and parser.ahead() not in ("to", "=", ".", "from", "authorization") and parser.accept("session")
     if parser.type == "transaction" and parser.ahead() not in ("to", "=", ".", "from"):
         parser.advance()
         if parser.accept("snapshot"):
@@ -57,27 +48,20 @@ def _parse_setting(parser: Parser, local: bool, position: int) -> ast.Set:
     kind, following = parser.type, parser.ahead()
     if following in ("to", "=", ".", "from"):
         return _parse_generic_setting(parser, local, position)
-    if kind == "time":
-        parser.expect("time", "zone")
+    if parser.accept_phrase("time", "zone"):
         return make("timezone", _parse_zone(parser), local, position=position)
-    if kind == "catalog":
-        parser.advance()
+    if parser.accept("catalog"):
         raise SqlError("0A000", "current database cannot be changed", position=parser.position)
-    if kind == "schema":
-        parser.advance()
+    if parser.accept("schema"):
         return make("search_path", [_parse_constant_literal_string(parser)], local, position=position)
-    if kind == "names":
-        parser.advance()
-        if parser.accept("default"):
-            return make("client_encoding", None, local, position=position)
+    if parser.accept("names"):
         if parser.type == "STRING":
             return make("client_encoding", [_parse_constant_literal_string(parser)], local, position=position)
+        parser.accept("default")
         return make("client_encoding", None, local, position=position)
-    if kind == "role":
-        parser.advance()
+    if parser.accept("role"):
         return make("role", [parse_word_or_string(parser)], local, position=position)
-    if kind == "session":
-        parser.expect("session", "authorization")
+    if parser.accept_phrase("session", "authorization"):
         if parser.accept("default"):
             return make("session_authorization", None, local, position=position)
         return make("session_authorization", [parse_word_or_string(parser)], local, position=position)
@@ -89,15 +73,12 @@ def _parse_setting(parser: Parser, local: bool, position: int) -> ast.Set:
 def _parse_generic_setting(parser: Parser, local: bool, position: int) -> ast.Set:
     """Parse `name {TO | =} {value, ... | DEFAULT}` (`generic_set` in gram.y)."""
     name = parse_variable_name(parser)
-    if parser.type == "from":
-        parser.expect("from", "current")
+    if parser.accept_phrase("from", "current"):
         raise unsupported("SET … FROM CURRENT outside of a function", position=parser.position)
     parser.one_of("to", "=")
     if parser.accept("default"):
         return ast.Set(name, None, local, position=position)
-    values = [_parse_setting_value(parser)]
-    while parser.accept(","):
-        values.append(_parse_setting_value(parser))
+    values = parser.list_of(_parse_setting_value, parser)
     return ast.Set(name, values, local, position=position)
 
 
@@ -115,11 +96,7 @@ def _parse_setting_value(parser: Parser) -> ast.Expression:
         text = parser.number_text()
         kind: Literal["integer", "decimal"] = "integer" if text.lstrip("-").isdigit() else "decimal"
         return Constant(kind, text, position=position)
-    if parser.type in ("true", "false", "on"):
-        word = parser.type
-        parser.advance()
-        return Constant("string", word, position=position)
-    return parse_word_or_string(parser)
+    return Constant("string", parser.option_value(), position=position)
 
 
 def parse_word_or_string(parser: Parser) -> Constant:
@@ -137,12 +114,9 @@ def _parse_constant_literal_string(parser: Parser) -> Constant:
 def _parse_zone(parser: Parser) -> list[ast.Expression] | None:
     """Parse the value of SET TIME ZONE (`zone_value` in gram.y). Return None for DEFAULT and LOCAL."""
     position = parser.position
-    if parser.type in ("default", "local"):
-        parser.advance()
+    if parser.accept_any("default", "local"):
         return None
-    if parser.type == "STRING":
-        return [_parse_constant_literal_string(parser)]
-    if parser.type == "IDENT":
+    if parser.type in ("STRING", "IDENT"):
         return [parse_word_or_string(parser)]
     if parser.type == "interval":
         name = ast.TypeName(["pg_catalog", "interval"], position=position)
@@ -163,8 +137,7 @@ def _parse_zone(parser: Parser) -> list[ast.Expression] | None:
 @production("reset")
 def parse_reset(parser: Parser) -> ast.Reset:
     """Parse RESET."""
-    position = parser.position
-    parser.expect("reset")
+    position = parser.begin("reset")
     return ast.Reset(_parse_variable_or_all(parser), position=position)
 
 
@@ -185,14 +158,12 @@ def _parse_variable_or_all(parser: Parser) -> str | None:
 @production("show")
 def parse_show(parser: Parser) -> ast.Show:
     """Parse SHOW."""
-    position = parser.position
-    parser.expect("show")
+    position = parser.begin("show")
     return ast.Show(_parse_variable_or_all(parser), position=position)
 
 
 def parse_set_or_reset(parser: Parser) -> ast.Set | ast.Reset:
     if parser.type == "reset":
         return parse_reset(parser)
-    position = parser.position
-    parser.expect("set")
+    position = parser.begin("set")
     return _parse_setting(parser, False, position)

@@ -35,15 +35,12 @@ class AlterStatistics(ast.Statement):
 @production("create statistics")
 def parse_create_statistics(parser: Parser) -> CreateStatistics:
     """Parse CREATE STATISTICS."""
-    position = parser.position
-    parser.expect("create", "statistics")
+    position = parser.begin("create", "statistics")
     if_not_exists = parser.if_not_exists()
     names = parser.qualified_name() if if_not_exists or parser.type not in ("(", "on") else []
     kinds = parser.names_in_parentheses() if parser.type == "(" else []
     parser.expect("on")
-    expressions = [parse_key_expression(parser)]
-    while parser.accept(","):
-        expressions.append(parse_key_expression(parser))
+    expressions = parser.list_of(parse_key_expression, parser)
     parser.expect("from")
     item, *others = parser.from_list()
     if others or not isinstance(item, ast.TableItem) or item.sample is not None:
@@ -54,8 +51,7 @@ def parse_create_statistics(parser: Parser) -> CreateStatistics:
 @production("alter statistics")
 def parse_alter_statistics(parser: Parser) -> ast.Statement:
     """Parse ALTER STATISTICS."""
-    position = parser.position
-    parser.expect("alter", "statistics")
+    position = parser.begin("alter", "statistics")
     if_exists = parser.if_exists()
     names = parser.qualified_name()
     if not if_exists and parser.type in ("rename", "owner"):

@@ -5,12 +5,13 @@ ALTER TABLE also uses the productions for columns, constraints and storage optio
 
 from __future__ import annotations
 
+from typing import Literal
+
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import (
     parse_definition,
     parse_index_element,
-    parse_index_elements,
     parse_relation_options,
     parse_with_data,
 )
@@ -30,6 +31,7 @@ LIKE_PARTS = (
     "statistics",
     "storage",
 )
+_ATTRIBUTES = ("deferrable", "not deferrable", "not valid", "initially deferred", "initially immediate", "no inherit")
 CONSTRAINT_START = frozenset(("constraint", "check", "unique", "primary", "foreign"))
 
 
@@ -37,34 +39,24 @@ def parse_create_table(parser: Parser, position: int, persistence: ast.Persisten
     """Parse CREATE TABLE, starting at the keyword TABLE."""
     parser.expect("table")
     if_not_exists = parser.if_not_exists()
-    result = ast.CreateTable(parser.relation(), position=position)
-    result.persistence = persistence
-    result.if_not_exists = if_not_exists
+    result = ast.CreateTable(parser.relation(), persistence=persistence, if_not_exists=if_not_exists, position=position)
     if parser.accept("of"):
         start = parser.position
         result.of_type = ast.TypeName(parser.qualified_name(), position=start)
         if parser.type == "(":
-            result.elements = _parse_typed_elements(parser)
-    elif parser.type == "partition":
-        parser.expect("partition", "of")
+            result.elements = parser.enclosed_list(_parse_typed_element, parser)
+    elif parser.accept_phrase("partition", "of"):
         result.partition_of = parser.relation()
         if parser.type == "(":
-            result.elements = _parse_typed_elements(parser)
+            result.elements = parser.enclosed_list(_parse_typed_element, parser)
         result.partition_bound = parse_partition_bound(parser)
     elif parser.type == "(":
         if _is_name_list(parser):
             result.columns = parser.names_in_parentheses()
         else:
-            parser.advance()
-            if parser.type != ")":
-                result.elements.append(_parse_table_element(parser))
-                while parser.accept(","):
-                    result.elements.append(_parse_table_element(parser))
-            parser.expect(")")
-            if parser.type == "inherits":
-                parser.expect("inherits", "(")
-                result.inherits = parser.relations()
-                parser.expect(")")
+            result.elements = [] if parser.accept("(", ")") else parser.enclosed_list(_parse_table_element, parser)
+            if parser.accept("inherits"):
+                result.inherits = parser.enclosed(parser.relations)
     elif parser.type not in ("using", "with", "without", "on", "tablespace", "as"):
         raise parser.error()
     else:
@@ -103,26 +95,13 @@ def _parse_table_storage(parser: Parser, result: ast.CreateTable) -> None:
         result.options = parse_relation_options(parser)
     elif parser.type == "without":
         parser.expect("without", "oids")
-    if parser.accept("on"):
-        parser.expect("commit")
-        if parser.accept("drop"):
-            result.on_commit = "drop"
-        else:
-            word = parser.one_of("delete", "preserve")
-            parser.expect("rows")
-            result.on_commit = "delete rows" if word == "delete" else "preserve rows"
+    if parser.accept_phrase("on", "commit"):
+        action: Literal["drop", "delete rows", "preserve rows"] = parser.expect_phrase(
+            "drop", "delete rows", "preserve rows"
+        )
+        result.on_commit = action
     if parser.accept("tablespace"):
         result.tablespace = parser.name()
-
-
-def _parse_typed_elements(parser: Parser) -> list[ast.ColumnDefinition | ast.Constraint | ast.TableLike]:
-    """Parse the element list of CREATE TABLE ... OF or PARTITION OF, whose columns have no type."""
-    parser.expect("(")
-    result = [_parse_typed_element(parser)]
-    while parser.accept(","):
-        result.append(_parse_typed_element(parser))
-    parser.expect(")")
-    return result
 
 
 def at_table_constraint(parser: Parser) -> bool:
@@ -135,8 +114,7 @@ def _parse_typed_element(parser: Parser) -> ast.ColumnDefinition | ast.Constrain
         return parse_table_constraint(parser)
     position = parser.position
     column = ast.ColumnDefinition(parser.name(), None, position=position)
-    if parser.accept("with"):
-        parser.expect("options")
+    parser.accept_phrase("with", "options")
     parse_column_constraints(parser, column)
     return column
 
@@ -150,8 +128,7 @@ def _parse_table_element(parser: Parser) -> ast.ColumnDefinition | ast.Constrain
 
 
 def _parse_table_like(parser: Parser) -> ast.TableLike:
-    position = parser.position
-    parser.expect("like")
+    position = parser.begin("like")
     result = ast.TableLike(parser.relation(), position=position)
     included: set[str] = set()
     while parser.type in ("including", "excluding"):
@@ -168,11 +145,9 @@ def _parse_table_like(parser: Parser) -> ast.TableLike:
 def parse_column_definition(parser: Parser) -> ast.ColumnDefinition:
     position = parser.position
     column = ast.ColumnDefinition(parser.name(), parser.type_name(), position=position)
-    if parser.type == "storage":
-        parser.advance()
+    if parser.accept("storage"):
         column.storage = "default" if parser.accept("default") else parser.name()
-    if parser.type == "compression":
-        parser.advance()
+    if parser.accept("compression"):
         column.compression = "default" if parser.accept("default") else parser.name()
     if parser.type == "options":
         raise unsupported("OPTIONS of a foreign table's column", position=parser.position)
@@ -184,17 +159,14 @@ def parse_column_constraints(parser: Parser, column: ast.ColumnDefinition) -> No
     attributes: set[str] = set()  # attributes already given for the last constraint
     while True:
         position = parser.position
-        if parser.type == "collate":
-            parser.advance()
+        if parser.accept("collate"):
             if column.collation:
                 raise SqlError("42601", "multiple COLLATE clauses not allowed", position=position)
             column.collation = parser.qualified_name()
             continue
         if _parse_constraint_attribute(parser, column.constraints, attributes):
             continue
-        name = None
-        if parser.accept("constraint"):
-            name = parser.name()
+        name = parser.name() if parser.accept("constraint") else None
         constraint = _parse_column_constraint(parser, position)
         if constraint is None:
             if name is not None:
@@ -211,14 +183,11 @@ def _parse_constraint_attribute(parser: Parser, constraints: list[ast.Constraint
     Return whether a clause was present. `seen` holds the clauses already given for that constraint, and is updated.
     """
     position = parser.position
-    if parser.type == "deferrable":
+    if parser.accept("deferrable"):
         word = "DEFERRABLE"
-        parser.advance()
-    elif parser.type == "not" and parser.ahead() == "deferrable":
+    elif parser.accept("not", "deferrable"):
         word = "NOT DEFERRABLE"
-        parser.expect("not", "deferrable")
-    elif parser.type == "initially":
-        parser.advance()
+    elif parser.accept("initially"):
         word = "INITIALLY " + parser.one_of("deferred", "immediate").upper()
     else:
         return False
@@ -244,24 +213,17 @@ def _parse_constraint_attribute(parser: Parser, constraints: list[ast.Constraint
 def _parse_column_constraint(parser: Parser, position: int) -> ast.Constraint | None:
     """Parse one column constraint (`ColConstraintElem` in gram.y). Return None if none follows."""
     kind = parser.type
-    if kind == "not":
-        parser.expect("not", "null")
+    if parser.accept_phrase("not", "null"):
         return ast.Constraint("not null", position=position)
-    if kind == "null":
-        parser.advance()
+    if parser.accept("null"):
         return ast.Constraint("null", position=position)
     if kind in ("unique", "primary"):
         return _parse_key_constraint(parser, position, with_columns=False)
-    if kind == "check":
-        parser.expect("check", "(")
-        result = ast.Constraint("check", expression=parser.expression(), position=position)
-        parser.expect(")")
-        if parser.accept("no"):
-            parser.expect("inherit")
-            result.no_inherit = True
+    if parser.accept("check"):
+        result = ast.Constraint("check", expression=parser.enclosed(parser.expression), position=position)
+        result.no_inherit = parser.accept_phrase("no", "inherit")
         return result
-    if kind == "default":
-        parser.advance()
+    if parser.accept("default"):
         return ast.Constraint("default", expression=parser.restricted_expression(), position=position)
     if kind == "generated":
         return parse_generated(parser, position)
@@ -273,9 +235,7 @@ def _parse_column_constraint(parser: Parser, position: int) -> ast.Constraint | 
 def parse_generated(parser: Parser, position: int) -> ast.Constraint:
     """Parse the GENERATED clause of an identity column or a stored generated column."""
     parser.expect("generated")
-    always = parser.accept("always")
-    if not always:
-        parser.expect("by", "default")
+    always = parser.expect_phrase("always", "by default") == "always"
     parser.expect("as")
     if parser.accept("identity"):
         result = ast.Constraint("identity", identity_always=always, position=position)
@@ -294,23 +254,24 @@ def parse_generated(parser: Parser, position: int) -> ast.Constraint:
 
 
 def _parse_references(parser: Parser) -> ast.ForeignKey:
-    position = parser.position
-    parser.expect("references")
+    position = parser.begin("references")
     result = ast.ForeignKey(parser.relation(), position=position)
     if parser.type == "(":
         result.columns = parser.names_in_parentheses()
     if parser.accept("match"):
         if parser.type == "partial":
             raise SqlError("0A000", "MATCH PARTIAL not yet implemented", position=parser.position - 6)
-        result.match = "full" if parser.one_of("full", "simple") == "full" else "simple"
+        result.match = parser.one_of("full", "simple")
     seen: set[str] = set()
-    while parser.type == "on":
-        parser.advance()
+    while parser.accept("on"):
         event = parser.one_of("update", "delete")
         if event in seen:
             raise parser.error(parser.index - 1)
         seen.add(event)
-        action, columns = _parse_referential_action(parser)
+        action: ast.ReferentialAction = parser.expect_phrase(
+            "no action", "restrict", "cascade", "set null", "set default"
+        )
+        columns = parser.names_in_parentheses() if action.startswith("set") and parser.type == "(" else []
         if event == "update":
             result.on_update = action
             if columns:
@@ -320,35 +281,18 @@ def _parse_references(parser: Parser) -> ast.ForeignKey:
     return result
 
 
-def _parse_referential_action(parser: Parser) -> tuple[ast.ReferentialAction, list[str]]:
-    """Parse the action of ON UPDATE or ON DELETE. Return (action, columns of SET NULL or SET DEFAULT)."""
-    if parser.accept("no"):
-        parser.expect("action")
-        return "no action", []
-    if parser.accept("restrict"):
-        return "restrict", []
-    if parser.accept("cascade"):
-        return "cascade", []
-    parser.expect("set")
-    to_null = parser.one_of("null", "default") == "null"
-    columns = parser.names_in_parentheses() if parser.type == "(" else []
-    return ("set null" if to_null else "set default"), columns
-
-
 def _parse_key_constraint(parser: Parser, position: int, *, with_columns: bool) -> ast.Constraint:
     """Parse PRIMARY KEY or UNIQUE, as a table constraint if `with_columns` is set, else for a column."""
     if parser.accept("unique"):
         result = ast.Constraint("unique", position=position)
-        if parser.type == "nulls":
-            parser.advance()
+        if parser.accept("nulls"):
             result.nulls_distinct = not parser.accept("not")
             parser.expect("distinct")
     else:
         parser.expect("primary", "key")
         result = ast.Constraint("primary key", position=position)
     if with_columns:
-        if parser.type == "using":
-            parser.expect("using", "index")
+        if parser.accept_phrase("using", "index"):
             result.index = parser.name()
             return result
         result.columns = parser.names_in_parentheses()
@@ -356,8 +300,7 @@ def _parse_key_constraint(parser: Parser, position: int, *, with_columns: bool) 
             result.including = parser.names_in_parentheses()
     if parser.accept("with"):
         result.options = parse_definition(parser)
-    if parser.accept("using"):
-        parser.expect("index", "tablespace")
+    if parser.accept_phrase("using", "index", "tablespace"):
         result.tablespace = parser.name()
     return result
 
@@ -366,10 +309,8 @@ def parse_table_constraint(parser: Parser) -> ast.Constraint:
     position = parser.position
     name = parser.name() if parser.accept("constraint") else None
     kind = parser.type
-    if kind == "check":
-        parser.expect("check", "(")
-        result = ast.Constraint("check", expression=parser.expression(), position=position)
-        parser.expect(")")
+    if parser.accept("check"):
+        result = ast.Constraint("check", expression=parser.enclosed(parser.expression), position=position)
     elif kind in ("unique", "primary"):
         result = _parse_key_constraint(parser, position, with_columns=True)
     elif kind == "exclude":
@@ -394,12 +335,8 @@ def _parse_exclusion(parser: Parser, position: int) -> ast.Constraint:
     while True:
         result.exclusion_elements.append(parse_index_element(parser))
         parser.expect("with")
-        if parser.type == "operator":
-            parser.expect("operator", "(")
-            result.exclusion_operators.append(parser.operator_name())
-            parser.expect(")")
-        else:
-            result.exclusion_operators.append(parser.operator_name())
+        explicit = parser.accept("operator")
+        result.exclusion_operators.append(parser.enclosed(parser.operator_name) if explicit else parser.operator_name())
         if not parser.accept(","):
             break
     parser.expect(")")
@@ -407,13 +344,10 @@ def _parse_exclusion(parser: Parser, position: int) -> ast.Constraint:
         result.including = parser.names_in_parentheses()
     if parser.accept("with"):
         result.options = parse_definition(parser)
-    if parser.accept("using"):
-        parser.expect("index", "tablespace")
+    if parser.accept_phrase("using", "index", "tablespace"):
         result.tablespace = parser.name()
     if parser.accept("where"):
-        parser.expect("(")
-        result.where = parser.expression()
-        parser.expect(")")
+        result.where = parser.enclosed(parser.expression)
     return result
 
 
@@ -427,21 +361,11 @@ def parse_table_constraint_attributes(parser: Parser, result: ast.Constraint) ->
     seen: set[str] = set()
     while True:
         position = parser.position
-        if parser.accept("deferrable"):
-            word = "DEFERRABLE"
-        elif parser.type == "not":
-            if parser.ahead() in NEGATABLE:
-                raise parser.error()
-            parser.advance()
-            word = "NOT " + parser.one_of("deferrable", "valid").upper()
-        elif parser.accept("initially"):
-            word = "INITIALLY " + parser.one_of("deferred", "immediate").upper()
-        elif parser.type == "no":
-            parser.expect("no", "inherit")
-            word = "NO INHERIT"
-        else:
+        if parser.type == "not" and parser.ahead() in NEGATABLE:
+            raise parser.error()
+        if (attribute := parser.phrase(_ATTRIBUTES)) is None:
             break
-        seen.add(word)
+        seen.add(attribute.upper())
         if {"DEFERRABLE", "NOT DEFERRABLE"} <= seen or {"INITIALLY DEFERRED", "INITIALLY IMMEDIATE"} <= seen:
             raise parser.failure("conflicting constraint properties", position)
         if {"NOT DEFERRABLE", "INITIALLY DEFERRED"} <= seen:
@@ -462,26 +386,15 @@ def parse_table_constraint_attributes(parser: Parser, result: ast.Constraint) ->
 
 
 def _parse_partition_by(parser: Parser) -> ast.PartitionBy:
-    position = parser.position
-    parser.expect("partition", "by")
-    strategy = parser.name()
-    parser.expect("(")
-    elements = []
-    while True:
-        elements.append(_parse_partition_element(parser))
-        if not parser.accept(","):
-            break
-    parser.expect(")")
-    return ast.PartitionBy(strategy, elements, position=position)
+    position = parser.begin("partition", "by")
+    return ast.PartitionBy(parser.name(), parser.enclosed_list(_parse_partition_element, parser), position=position)
 
 
 def parse_key_expression(parser: Parser) -> ast.Expression:
     """Parse a column name, a function call, or an expression in parentheses."""
     position = parser.position
-    if parser.accept("("):
-        expression = parser.expression()
-        parser.expect(")")
-        return expression
+    if parser.type == "(":
+        return parser.enclosed(parser.expression)
     if parser.type in COLUMN_NAMES and parser.ahead() not in ("(", "."):
         return ast.ColumnReference([parser.name()], position=position)
     return parser.function_without_window()
@@ -503,15 +416,11 @@ def parse_partition_bound(parser: Parser) -> ast.PartitionBound:
         return ast.PartitionBound("default", position=position)
     parser.expect("for", "values")
     if parser.accept("in"):
-        parser.expect("(")
-        result = ast.PartitionBound("in", parser.expressions(), position=position)
-        parser.expect(")")
+        result = ast.PartitionBound("in", parser.enclosed(parser.expressions), position=position)
     elif parser.accept("from"):
-        parser.expect("(")
-        result = ast.PartitionBound("range", parser.expressions(), position=position)
-        parser.expect(")", "to", "(")
-        result.to_values = parser.expressions()
-        parser.expect(")")
+        result = ast.PartitionBound("range", parser.enclosed(parser.expressions), position=position)
+        parser.expect("to")
+        result.to_values = parser.enclosed(parser.expressions)
     else:
         parser.expect("with", "(")
         result = ast.PartitionBound("hash", position=position)
@@ -548,28 +457,20 @@ def parse_sequence_option(parser: Parser) -> ast.SequenceOption | None:
     option = ast.SequenceOption(parser.type, position=position)
     if parser.accept("as"):
         option.value = parser.simple_type()
-    elif parser.accept("cache"):
+    elif parser.accept_any("cache", "maxvalue", "minvalue"):
         option.value = parser.whole_number()
     elif parser.accept("cycle"):
         option.value = True
     elif parser.accept("no"):
-        if parser.type not in ("cycle", "minvalue", "maxvalue"):
-            raise parser.error()
-        option.name = parser.type
-        option.value = False if parser.type == "cycle" else None
-        parser.advance()
+        option.name = parser.one_of("cycle", "minvalue", "maxvalue")
+        option.value = False if option.name == "cycle" else None
     elif parser.accept("increment"):
         parser.accept("by")
         option.value = parser.whole_number()
-    elif parser.type in ("maxvalue", "minvalue"):
-        parser.advance()
-        option.value = parser.whole_number()
-    elif parser.accept("owned"):
-        parser.expect("by")
+    elif parser.accept_phrase("owned", "by"):
         option.name = "owned by"
         option.value = parser.qualified_name()
-    elif parser.type == "sequence" and parser.ahead() == "name":
-        parser.expect("sequence", "name")
+    elif parser.accept("sequence", "name"):
         option.name = "sequence name"
         option.value = parser.relation()
     elif parser.accept("start"):
@@ -578,9 +479,7 @@ def parse_sequence_option(parser: Parser) -> ast.SequenceOption | None:
     elif parser.accept("restart"):
         if parser.accept("with") or parser.type in ("INTEGER", "DECIMAL", "+", "-"):
             option.value = parser.whole_number()
-    elif parser.type in ("logged", "unlogged"):
-        parser.advance()
-    else:
+    elif not parser.accept_any("logged", "unlogged"):
         return None
     return option
 
@@ -588,8 +487,7 @@ def parse_sequence_option(parser: Parser) -> ast.SequenceOption | None:
 @production("create index, create unique")
 def parse_create_index(parser: Parser) -> ast.CreateIndex:
     """Parse CREATE INDEX."""
-    position = parser.position
-    parser.expect("create")
+    position = parser.begin("create")
     unique = parser.accept("unique")
     parser.expect("index")
     concurrently = parser.accept("concurrently")
@@ -597,9 +495,7 @@ def parse_create_index(parser: Parser) -> ast.CreateIndex:
     if asynchronous:
         parser.advance()
     if_not_exists = parser.if_not_exists()
-    name = None
-    if if_not_exists or parser.type != "on":
-        name = parser.name()
+    name = parser.name() if if_not_exists or parser.type != "on" else None
     parser.expect("on")
     table = parser.table_item_bare()
     result = ast.CreateIndex(table.relation, [], name, unique, concurrently, asynchronous, position=position)
@@ -607,15 +503,10 @@ def parse_create_index(parser: Parser) -> ast.CreateIndex:
     result.if_not_exists = if_not_exists
     if parser.accept("using"):
         result.method = parser.name()
-    parser.expect("(")
-    result.elements = parse_index_elements(parser)
-    parser.expect(")")
+    result.elements = parser.enclosed_list(parse_index_element, parser)
     if parser.accept("include"):
-        parser.expect("(")
-        result.including = parse_index_elements(parser)
-        parser.expect(")")
-    if parser.type == "nulls":
-        parser.advance()
+        result.including = parser.enclosed_list(parse_index_element, parser)
+    if parser.accept("nulls"):
         result.nulls_distinct = not parser.accept("not")
         parser.expect("distinct")
     if parser.accept("with"):

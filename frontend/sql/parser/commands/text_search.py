@@ -37,18 +37,11 @@ def parse_alter_text_search(parser: Parser) -> ast.Statement:
     kind, names = _parse_object(parser, "alter")
     if parser.type in ("rename", "owner"):
         return parse_alter_named(parser, kind, names, position)
-    if parser.accept("set"):
-        parser.expect("schema")
+    if parser.accept_phrase("set", "schema"):
         return ast.SetSchema(kind, parser.name(), names=names, position=position)
     if kind == "text search dictionary":
         return ast.AlterTextSearchDictionary(names, parse_definition(parser), position=position)
-    result = ast.AlterTextSearchMapping(names, "add", position=position)
-    if parser.accept("drop"):
-        result.action = "drop"
-    elif parser.accept("alter"):
-        result.action = "alter"
-    else:
-        parser.expect("add")
+    result = ast.AlterTextSearchMapping(names, parser.one_of("add", "alter", "drop"), position=position)
     parser.expect("mapping")
     result.if_exists = result.action == "drop" and parser.if_exists()
     if result.action != "alter" or parser.type != "replace":

@@ -14,10 +14,9 @@ def parse_create_trigger(parser: Parser, position: int, replace: bool) -> ast.Cr
     is_constraint = parser.accept("constraint")
     parser.expect("trigger")
     name = parser.name()
-    timing = (parser.one_of("after") if is_constraint else parser.one_of("before", "after", "instead")).upper()
-    if timing == "INSTEAD":
-        parser.expect("of")
-        timing = "INSTEAD OF"
+    timing = (
+        parser.one_of("after") if is_constraint else parser.expect_phrase("before", "after", "instead of")
+    ).upper()
     operations, columns = _parse_events(parser)
     parser.expect("on")
     result = ast.CreateTrigger(
@@ -32,18 +31,11 @@ def parse_create_trigger(parser: Parser, position: int, replace: bool) -> ast.Cr
             parser.accept("each")
             result.per_row = parser.one_of("row", "statement") == "row"
     if parser.accept("when"):
-        parser.expect("(")
-        result.condition = parser.expression()
-        parser.expect(")")
+        result.condition = parser.enclosed(parser.expression)
     parser.expect("execute")
     parser.one_of("function", "procedure")
     result.function = [parser.type_function_name()] if parser.ahead() == "(" else parser.qualified_name()
-    parser.expect("(")
-    while parser.type != ")":
-        if result.arguments:
-            parser.expect(",")
-        result.arguments.append(_parse_argument(parser))
-    parser.advance()
+    result.arguments = [] if parser.accept("(", ")") else parser.enclosed_list(_parse_argument, parser)
     if replace and is_constraint:
         raise SqlError("0A000", "CREATE OR REPLACE CONSTRAINT TRIGGER is not supported")
     return result
@@ -97,8 +89,7 @@ def _parse_argument(parser: Parser) -> str:
 @production("alter trigger")
 def parse_alter_trigger(parser: Parser) -> ast.Rename:
     """Parse ALTER TRIGGER … RENAME TO."""
-    position = parser.position
-    parser.expect("alter", "trigger")
+    position = parser.begin("alter", "trigger")
     name = parser.name()
     parser.expect("on")
     relation = parser.relation()

@@ -12,36 +12,20 @@ from frontend.sql.parser.queries import Parser
 @production("create type")
 def parse_create_type(parser: Parser) -> ast.Statement:
     """Parse CREATE TYPE."""
-    position = parser.position
-    parser.expect("create", "type")
+    position = parser.begin("create", "type")
     names = parser.qualified_name()
     if parser.type in ("(", ";", "EOF"):  # a base type or a shell type
         parser.skip_statement()
         return ast.UnsupportedStatement("CREATE TYPE of this kind", position=position)
     parser.expect("as")
-    if parser.accept("("):
-        attributes = []
-        if parser.type != ")":
-            attributes.append(_parse_attribute(parser))
-            while parser.accept(","):
-                attributes.append(_parse_attribute(parser))
-        parser.expect(")")
+    if parser.type == "(":
+        attributes = [] if parser.accept("(", ")") else parser.enclosed_list(_parse_attribute, parser)
         return ast.CreateComposite(names, attributes, position=position)
     if parser.accept("enum"):
-        parser.expect("(")
-        labels = []
-        if parser.type != ")":
-            labels.append(parser.string())
-            while parser.accept(","):
-                labels.append(parser.string())
-        parser.expect(")")
+        labels = [] if parser.accept("(", ")") else parser.enclosed_list(parser.string)
         return ast.CreateEnum(names, labels, position=position)
-    parser.expect("range", "(")
-    options = [_parse_range_option(parser)]
-    while parser.accept(","):
-        options.append(_parse_range_option(parser))
-    parser.expect(")")
-    return ast.CreateRange(names, options, position=position)
+    parser.expect("range")
+    return ast.CreateRange(names, parser.enclosed_list(_parse_range_option, parser), position=position)
 
 
 def _parse_range_option(parser: Parser) -> ast.RangeOption:
@@ -79,8 +63,7 @@ def _parse_attribute_action(parser: Parser) -> ast.AttributeAction:
         result = ast.AttributeAction("drop", parser.name(), if_exists=if_exists, position=position)
     else:
         name = parser.name()
-        if parser.accept("set"):
-            parser.expect("data")
+        parser.accept_phrase("set", "data")
         parser.expect("type")
         definition = ast.ColumnDefinition(name, parser.type_name(), position=position)
         if parser.accept("collate"):
@@ -93,8 +76,7 @@ def _parse_attribute_action(parser: Parser) -> ast.AttributeAction:
 @production("create domain")
 def parse_create_domain(parser: Parser) -> ast.Statement:
     """Parse CREATE DOMAIN."""
-    position = parser.position
-    parser.expect("create", "domain")
+    position = parser.begin("create", "domain")
     names = parser.qualified_name()
     parser.accept("as")
     type_name = parser.type_name()
@@ -106,36 +88,26 @@ def parse_create_domain(parser: Parser) -> ast.Statement:
 @production("alter domain")
 def parse_alter_domain(parser: Parser) -> ast.Statement:
     """Parse ALTER DOMAIN."""
-    position = parser.position
-    parser.expect("alter", "domain")
+    position = parser.begin("alter", "domain")
     names = parser.qualified_name()
     result = ast.AlterDomain(names, "drop default", position=position)
-    if parser.type == "set" and parser.ahead() == "schema":
-        parser.expect("set", "schema")
+    if parser.accept("set", "schema"):
         return ast.SetSchema("domain", parser.name(), names=names, position=position)
-    if parser.accept("set"):
-        if parser.accept("not"):
-            parser.expect("null")
-            result.action = "set not null"
-        else:
-            parser.expect("default")
-            result.action, result.expression = "set default", parser.expression()
-    elif parser.accept("drop"):
-        if parser.accept("not"):
-            parser.expect("null")
-            result.action = "drop not null"
-        elif not parser.accept("default"):
-            parser.expect("constraint")
-            result.action, result.if_exists = "drop constraint", parser.if_exists()
+    if parser.type in ("set", "drop"):
+        result.action = parser.expect_phrase(
+            "set not null", "set default", "drop not null", "drop default", "drop constraint"
+        )
+        if result.action == "set default":
+            result.expression = parser.expression()
+        elif result.action == "drop constraint":
+            result.if_exists = parser.if_exists()
             result.constraint_name = parser.name()
             result.cascade = parser.cascade()
     elif parser.accept("add"):
         result.action, result.constraint = "add constraint", _parse_domain_constraint(parser)
-    elif parser.accept("validate"):
-        parser.expect("constraint")
+    elif parser.accept_phrase("validate", "constraint"):
         result.action, result.constraint_name = "validate constraint", parser.name()
-    elif parser.type == "rename" and parser.ahead() == "constraint":
-        parser.expect("rename", "constraint")
+    elif parser.accept("rename", "constraint"):
         result.action, result.constraint_name = "rename constraint", parser.name()
         parser.expect("to")
         result.new_name = parser.name()
@@ -151,46 +123,37 @@ def _parse_domain_constraint(parser: Parser) -> ast.Constraint:
     parser.expect("check", "(")
     result = ast.Constraint("check", name, expression=parser.expression(), position=position)
     parser.expect(")")
-    if parser.accept("not"):
-        parser.expect("valid")
-        result.not_valid = True
+    result.not_valid = parser.accept_phrase("not", "valid")
     return result
 
 
 @production("alter type")
 def parse_alter_type(parser: Parser) -> ast.Statement:
     """Parse ALTER TYPE."""
-    position = parser.position
-    parser.expect("alter", "type")
+    position = parser.begin("alter", "type")
     names = parser.qualified_name()
-    if parser.type == "add" and parser.ahead() == "value":
-        parser.expect("add", "value")
+    if parser.accept("add", "value"):
         result = ast.AlterEnum(names, position=position)
         result.if_not_exists = parser.if_not_exists()
         result.label = parser.string()
         if parser.type in ("before", "after"):
-            result.place = "before" if parser.one_of("before", "after") == "before" else "after"
+            result.place = parser.one_of("before", "after")
             result.neighbor = parser.string()
         return result
     if parser.type in ("add", "drop", "alter"):
-        actions = [_parse_attribute_action(parser)]
-        while parser.accept(","):
-            actions.append(_parse_attribute_action(parser))
+        actions = parser.list_of(_parse_attribute_action, parser)
         return ast.AlterComposite(names, actions, position=position)
-    if parser.type == "rename" and parser.ahead() == "attribute":
-        parser.expect("rename", "attribute")
+    if parser.accept("rename", "attribute"):
         action = ast.AttributeAction("rename", parser.name(), position=parser.position)
         parser.expect("to")
         action.new_name = parser.name()
         parser.cascade()
         return ast.AlterComposite(names, [action], position=position)
-    if parser.type == "rename" and parser.ahead() == "value":
-        parser.expect("rename", "value")
+    if parser.accept("rename", "value"):
         old = parser.string()
         parser.expect("to")
         return ast.AlterEnum(names, parser.string(), renamed=old, position=position)
-    if parser.type == "set" and parser.ahead() == "schema":
-        parser.expect("set", "schema")
+    if parser.accept("set", "schema"):
         return ast.SetSchema("type", parser.name(), names=names, position=position)
     if parser.type == "owner" or (parser.type == "rename" and parser.ahead() == "to"):
         return parse_alter_named(parser, "type", names, position)

@@ -14,22 +14,15 @@ def parse_create_view(parser: Parser, position: int, replace: bool, persistence:
     recursive = parser.accept("recursive")
     parser.expect("view")
     relation = parser.relation()
-    columns = []
-    if recursive or parser.type == "(":
-        columns = parser.names_in_parentheses()
-    options = []
-    if parser.accept("with"):
-        options = parse_relation_options(parser)
+    columns = parser.names_in_parentheses() if recursive or parser.type == "(" else []
+    options = parse_relation_options(parser) if parser.accept("with") else []
     parser.expect("as")
     query = parser.query()
     result = ast.CreateView(relation, query, columns, replace, recursive, persistence, position=position)
     result.options = options
     if parser.accept("with"):
-        result.check_option = "local" if parser.accept("local") else "cascaded"
-        if result.check_option == "cascaded":
-            parser.accept("cascaded")
-        start = parser.position
-        parser.expect("check", "option")
+        result.check_option = "local" if parser.accept_any("local", "cascaded") == "local" else "cascaded"
+        start = parser.begin("check", "option")
         if recursive:
             raise SqlError("0A000", "WITH CHECK OPTION not supported on recursive views", position=start)
     return result
@@ -38,8 +31,7 @@ def parse_create_view(parser: Parser, position: int, replace: bool, persistence:
 @production("create materialized")
 def parse_create_materialized_view(parser: Parser) -> ast.CreateMaterializedView:
     """Parse CREATE MATERIALIZED VIEW."""
-    position = parser.position
-    parser.expect("create", "materialized", "view")
+    position = parser.begin("create", "materialized", "view")
     if_not_exists = parser.if_not_exists()
     relation = parser.relation()
     columns = parser.names_in_parentheses() if parser.type == "(" else []
@@ -58,8 +50,7 @@ def parse_create_materialized_view(parser: Parser) -> ast.CreateMaterializedView
 @production("refresh")
 def parse_refresh(parser: Parser) -> ast.RefreshMaterializedView:
     """Parse REFRESH MATERIALIZED VIEW."""
-    position = parser.position
-    parser.expect("refresh", "materialized", "view")
+    position = parser.begin("refresh", "materialized", "view")
     concurrently = parser.accept("concurrently")
     relation = parser.relation()
     return ast.RefreshMaterializedView(relation, concurrently, parse_with_data(parser), position=position)
