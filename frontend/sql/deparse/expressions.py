@@ -81,8 +81,7 @@ _PRODUCTS = ("*", "/", "%")
 def _operator_name(name: str, schema: str | None) -> str:
     if schema is None:
         return name
-    parts = ".".join(quote_identifier(part) for part in schema.split("."))
-    return f"OPERATOR({parts}.{name})"
+    return f"OPERATOR({qualified(schema.split('.'))}.{name})"
 
 
 PARENTHESISED_SYNTAX = ("is normalized", "at time zone", "overlaps")
@@ -151,10 +150,32 @@ class ExpressionDeparser:
         return f"({text})" if not self.pretty and isinstance(node, _OPERATIONS) else text
 
     def _bare(self, node: Expression) -> str:
-        writer = _WRITERS.get(type(node))
-        if writer is None:
-            raise TypeError(f"no text form for {type(node).__name__}")
-        return writer(self, node)
+        if (writer := _WRITERS.get(type(node))) is not None:
+            return writer(self, node)
+        match node:
+            case ast.Parameter():
+                return f"${node.number}"
+            case ast.NamedArgument():
+                return f"{quote_identifier(node.name)} => {self.expression(node.value)}"
+            case ast.JsonFormat():
+                return f"{self.expression(node.operand)} FORMAT JSON"
+            case ast.Collate():
+                return f"{self._operand(node.operand)} COLLATE {qualified(node.names)}"
+            case ast.ArrayConstructor():
+                return f"ARRAY[{self._list(node.elements)}]"
+            case ast.Row():
+                return f"{'ROW' if node.explicit else ''}({self._list(node.elements)})"
+            case ast.Coalesce() | ast.Grouping():
+                return f"{type(node).__name__.upper()}({self._list(node.arguments)})"
+            case ast.NullIf():
+                return f"NULLIF({self._list([node.left, node.right])})"
+            case ast.MinMax():
+                return f"{node.kind.upper()}({self._list(node.arguments)})"
+            case ast.SetToDefault():
+                return "DEFAULT"
+            case ast.CurrentOf():
+                return f"CURRENT OF {quote_identifier(node.cursor)}"
+        raise TypeError(f"no text form for {type(node).__name__}")
 
     def _list(self, nodes: list[Expression]) -> str:
         return ", ".join(self.expression(node) for node in nodes)
@@ -223,9 +244,6 @@ class ExpressionDeparser:
             inside += f" RETURNING {self.type_name(node.returning)}"
         return f"{node.kind.upper()}({inside}){self._call_suffix(node)}"
 
-    def _json_format(self, node: ast.JsonFormat) -> str:
-        return f"{self.expression(node.operand)} FORMAT JSON"
-
     def _between(self, node: ast.Between) -> str:
         negation = "NOT " if node.negated else ""
         symmetric = " SYMMETRIC" if node.symmetric else ""
@@ -287,15 +305,6 @@ class ExpressionDeparser:
             return f"{qualified(name.names)} {value}"
         return f"{self.type_name(name)} {value}"
 
-    def _collate(self, node: ast.Collate) -> str:
-        return f"{self._operand(node.operand)} COLLATE {qualified(node.names)}"
-
-    def _array(self, node: ast.ArrayConstructor) -> str:
-        return f"ARRAY[{self._list(node.elements)}]"
-
-    def _row(self, node: ast.Row) -> str:
-        return f"{'ROW' if node.explicit else ''}({self._list(node.elements)})"
-
     def _indirection_base(self, node: Expression) -> str:
         """Format the operand of a subscript or field selection, in parentheses where required."""
         text = self._bare(node)
@@ -329,21 +338,6 @@ class ExpressionDeparser:
         text = f"{word}({self.query(node.query)})"
         return f"({text})" if node.kind == "exists" else text
 
-    def _coalesce(self, node: ast.Coalesce) -> str:
-        return f"COALESCE({self._list(node.arguments)})"
-
-    def _nullif(self, node: ast.NullIf) -> str:
-        return f"NULLIF({self.expression(node.left)}, {self.expression(node.right)})"
-
-    def _min_max(self, node: ast.MinMax) -> str:
-        return f"{node.kind.upper()}({self._list(node.arguments)})"
-
-    def _grouping(self, node: ast.Grouping) -> str:
-        return f"GROUPING({self._list(node.arguments)})"
-
-    def _named_argument(self, node: ast.NamedArgument) -> str:
-        return f"{quote_identifier(node.name)} => {self.expression(node.value)}"
-
     def _grouping_set(self, node: ast.GroupingSet) -> str:
         if node.kind == "empty":
             return "()"
@@ -357,7 +351,7 @@ class ExpressionDeparser:
         inside = "*" if node.star else self._list(node.arguments)
         if node.variadic:
             inside = ", ".join(
-                [self._list(node.arguments[:-1])] * (len(node.arguments) > 1) + [self._variadic(node.arguments[-1])]
+                [*map(self.expression, node.arguments[:-1]), f"VARIADIC {self.expression(node.arguments[-1])}"]
             )
         if node.distinct:
             inside = "DISTINCT " + inside
@@ -376,9 +370,6 @@ class ExpressionDeparser:
             over = node.over
             text += " OVER " + (quote_identifier(over.name) if over.name is not None else self._window(over))
         return text
-
-    def _variadic(self, argument: Expression) -> str:
-        return "VARIADIC " + self.expression(argument)
 
     def _special(self, node: ast.FunctionCall) -> str:
         """Format a call that has special SQL syntax. `node.arguments` is in the function's parameter order."""
@@ -483,15 +474,6 @@ class ExpressionDeparser:
             return "NULL"
         return node.value
 
-    def _parameter(self, node: ast.Parameter) -> str:
-        return f"${node.number}"
-
-    def _default(self, node: ast.SetToDefault) -> str:
-        return "DEFAULT"
-
-    def _current_of(self, node: ast.CurrentOf) -> str:
-        return f"CURRENT OF {quote_identifier(node.cursor)}"
-
     def _sql_value(self, node: ast.SqlValue) -> str:
         precision = "" if node.precision is None else f"({node.precision})"
         return node.name.upper() + precision
@@ -500,9 +482,7 @@ class ExpressionDeparser:
 _WRITERS: dict[type[Expression], Callable[..., str]] = {
     ast.ColumnReference: ExpressionDeparser._column,
     ast.Constant: ExpressionDeparser._constant,
-    ast.Parameter: ExpressionDeparser._parameter,
     ast.FunctionCall: ExpressionDeparser._function,
-    ast.NamedArgument: ExpressionDeparser._named_argument,
     ast.SqlValue: ExpressionDeparser._sql_value,
     ast.Operator: ExpressionDeparser._operator,
     ast.Quantified: ExpressionDeparser._quantified,
@@ -510,23 +490,13 @@ _WRITERS: dict[type[Expression], Callable[..., str]] = {
     ast.IsTest: ExpressionDeparser._is_test,
     ast.JsonTest: ExpressionDeparser._json_test,
     ast.JsonConstructor: ExpressionDeparser._json_constructor,
-    ast.JsonFormat: ExpressionDeparser._json_format,
     ast.Between: ExpressionDeparser._between,
     ast.In: ExpressionDeparser._in,
     ast.Like: ExpressionDeparser._like,
     ast.Case: ExpressionDeparser._case,
     ast.Cast: ExpressionDeparser._cast,
-    ast.Collate: ExpressionDeparser._collate,
-    ast.ArrayConstructor: ExpressionDeparser._array,
-    ast.Row: ExpressionDeparser._row,
     ast.Subscript: ExpressionDeparser._subscript,
     ast.FieldSelection: ExpressionDeparser._field,
     ast.SubqueryExpression: ExpressionDeparser._subquery,
-    ast.Coalesce: ExpressionDeparser._coalesce,
-    ast.NullIf: ExpressionDeparser._nullif,
-    ast.MinMax: ExpressionDeparser._min_max,
-    ast.Grouping: ExpressionDeparser._grouping,
-    ast.SetToDefault: ExpressionDeparser._default,
-    ast.CurrentOf: ExpressionDeparser._current_of,
     ast.GroupingSet: ExpressionDeparser._grouping_set,
 }

@@ -21,7 +21,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.sql.binder.column_names import NO_NAME, label
 from frontend.sql.deparse.statements import Deparser
 from frontend.sql.parser import ast
-from frontend.sql.parser.ast import Expression, FromItem, Select, Target
+from frontend.sql.parser.ast import Expression, Select, Target
 
 STEP = 8
 """The indentation of a subquery relative to its parent, in columns."""
@@ -47,20 +47,8 @@ class LayoutDeparser(Deparser):
             text += self._operation(query)
         self.indentation += STEP
         if query.operation is None:
-            if query.values is not None:
-                rows = (",".join(self.expression(value) for value in row) for row in query.values)
-                text += " VALUES " + ", ".join(f"({row})" for row in rows)
-            else:
-                text += " " + self._select(query)
-        if query.order_by:
-            text += self._line("ORDER BY " + self._sort_items(query.order_by), 2)
-        if query.offset is not None:
-            text += self._line("OFFSET " + self._operand(query.offset), 1)
-        if query.limit is not None:
-            if query.with_ties:
-                text += self._line(f"FETCH FIRST ({self.expression(query.limit)}) ROWS WITH TIES", 1)
-            else:
-                text += self._line("LIMIT " + self._operand(query.limit), 1)
+            text += " " + self._select(query)
+        text += self._order_and_limit(query)
         self.indentation -= STEP
         return text
 
@@ -96,55 +84,18 @@ class LayoutDeparser(Deparser):
         query = self._line("", STEP) + self.row_statement(table.query) + self._line(")", STEP)
         return f"{quote_identifier(table.name)}{columns} AS {said}({query}"
 
-    def _select(self, query: Select) -> str:
-        text = "SELECT"
-        if query.distinct is not None:
-            text += " DISTINCT" + (f" ON ({self._list(query.distinct)})" if query.distinct else "")
-        if query.targets:
-            targets = self._targets(query.targets)
-            text += targets if targets.startswith("\n") else " " + targets
-        if query.from_:
-            text += self._line("FROM " + self._from_list(query.from_), 3)
-        if query.where is not None:
-            text += self._line("WHERE " + self.expression(query.where), 2)
-        if query.group_by:
-            items = ", ".join(self._sortable(item) for item in query.group_by)
-            text += self._line(f"GROUP BY {'DISTINCT ' if query.group_distinct else ''}{items}", 2)
-        if query.having is not None:
-            text += self._line("HAVING " + self.expression(query.having), 1)
-        if query.windows:
-            named = (f"{quote_identifier(window.name or '')} AS {self._window(window)}" for window in query.windows)
-            text += self._line("WINDOW " + ", ".join(named), 2)
-        return text
-
-    def _targets(self, targets: list[Target]) -> str:
-        return self._on_lines([self._target(target) for target in targets])
-
-    def _from_list(self, items: list[FromItem]) -> str:
-        return self._on_lines([self._from_item(item) for item in items])
-
-    def _on_lines(self, texts: list[str]) -> str:
+    def _items(self, texts: list[str]) -> str:
         joined = texts[0]
         for text in texts[1:]:
             joined += "," + (text if text.startswith("\n") else self._line(text, 4))
         return joined
 
-    def _join(self, item: ast.JoinItem) -> str:
-        left, right = self._from_item(item.left), self._from_item(item.right)
-        if self.pretty and isinstance(item.right, ast.JoinItem) and item.right.alias is None:
-            right = f"({right})"
-        word = {"inner": "JOIN", "left": "LEFT JOIN", "right": "RIGHT JOIN", "full": "FULL JOIN"}[item.kind]
-        if item.natural:
-            return f"{left}{self._line(f'NATURAL {word} {right}', 5)}"
-        if item.condition is None and not item.using:
-            return f"{left}{self._line(f'CROSS JOIN {right}', 5)}"
-        if item.using:
-            columns = ", ".join(quote_identifier(name) for name in item.using)
-            using_alias = f" AS {quote_identifier(item.using_alias)}" if item.using_alias is not None else ""
-            return f"{left}{self._line(f'{word} {right} USING ({columns}){using_alias}', 5)}"
-        assert item.condition is not None
-        condition = self.expression(item.condition)
-        return f"{left}{self._line(f'{word} {right} ON ' + (condition if self.pretty else f'({condition})'), 5)}"
+    def _join_condition(self, condition: Expression) -> str:
+        return self.expression(condition) if self.pretty else super()._join_condition(condition)
+
+    def _select_list(self, targets: list[Target]) -> str:
+        text = self._targets(targets)
+        return text if text.startswith("\n") else " " + text
 
 
 def name_targets(query: Select, names: Sequence[str]) -> None:

@@ -68,6 +68,13 @@ class Deparser(ExpressionDeparser):
 
     __slots__ = ()
 
+    def _line(self, text: str, plus: int) -> str:
+        """Return a clause with the separator that precedes it. A layout on several lines indents it by `plus`."""
+        return " " + text
+
+    def _items(self, texts: list[str]) -> str:
+        return ", ".join(texts)
+
     def query(self, query: Select) -> str:
         """Format a query on one line, without a semicolon."""
         parts = []
@@ -78,22 +85,19 @@ class Deparser(ExpressionDeparser):
             assert query.right is not None
             word = query.operation.upper() + (" ALL" if query.all_rows else "")
             parts.append(f"{self._branch(query.left, query)} {word} {self._branch(query.right, query)}")
-        elif query.values is not None:
-            rows = (",".join(self.expression(value) for value in row) for row in query.values)
-            parts.append("VALUES " + ", ".join(f"({row})" for row in rows))
         else:
             parts.append(self._select(query))
-        if query.order_by:
-            parts.append("ORDER BY " + self._sort_items(query.order_by))
+        return " ".join([" ".join(parts) + self._order_and_limit(query), *map(_locking, query.locking)])
+
+    def _order_and_limit(self, query: Select) -> str:
+        text = self._line("ORDER BY " + self._sort_items(query.order_by), 2) if query.order_by else ""
         if query.offset is not None:
-            parts.append("OFFSET " + self._operand(query.offset))
-        if query.limit is not None:
-            if query.with_ties:
-                parts.append(f"FETCH FIRST ({self.expression(query.limit)}) ROWS WITH TIES")
-            else:
-                parts.append("LIMIT " + self._operand(query.limit))
-        parts.extend(_locking(locking) for locking in query.locking)
-        return " ".join(parts)
+            text += self._line("OFFSET " + self._operand(query.offset), 1)
+        if query.limit is None:
+            return text
+        if query.with_ties:
+            return text + self._line(f"FETCH FIRST ({self.expression(query.limit)}) ROWS WITH TIES", 1)
+        return text + self._line("LIMIT " + self._operand(query.limit), 1)
 
     def _branch(self, query: Select, parent: Select) -> str:
         """Format one side of a set operation, in parentheses if its clauses or precedence require them."""
@@ -113,37 +117,42 @@ class Deparser(ExpressionDeparser):
         return f"{text}({self.row_statement(table.query)})"
 
     def _select(self, query: Select) -> str:
+        if query.values is not None:
+            return "VALUES " + ", ".join(f"({','.join(map(self.expression, row))})" for row in query.values)
         text = "SELECT"
         if query.distinct is not None:
             text += " DISTINCT" + (f" ON ({self._list(query.distinct)})" if query.distinct else "")
         if query.targets:
-            text += " " + self._targets(query.targets)
+            text += self._select_list(query.targets)
         if query.into is not None:
             word = {"permanent": "", "temporary": "TEMPORARY TABLE ", "unlogged": "UNLOGGED TABLE "}
             text += f" INTO {word[query.into.persistence]}{relation(query.into.relation)}"
         if query.from_:
-            text += " FROM " + self._from_list(query.from_)
+            text += self._line("FROM " + self._from_list(query.from_), 3)
         if query.where is not None:
-            text += " WHERE " + self.expression(query.where)
+            text += self._line("WHERE " + self.expression(query.where), 2)
         if query.group_by:
-            text += " GROUP BY DISTINCT " if query.group_distinct else " GROUP BY "
-            text += ", ".join(self._sortable(item) for item in query.group_by)
+            items = ", ".join(self._sortable(item) for item in query.group_by)
+            text += self._line(f"GROUP BY {'DISTINCT ' if query.group_distinct else ''}{items}", 2)
         if query.having is not None:
-            text += " HAVING " + self.expression(query.having)
+            text += self._line("HAVING " + self.expression(query.having), 1)
         if query.windows:
             named = (f"{quote_identifier(window.name or '')} AS {self._window(window)}" for window in query.windows)
-            text += " WINDOW " + ", ".join(named)
+            text += self._line("WINDOW " + ", ".join(named), 2)
         return text
 
+    def _select_list(self, targets: list[Target]) -> str:
+        return " " + self._targets(targets)
+
     def _targets(self, targets: list[Target]) -> str:
-        return ", ".join(self._target(target) for target in targets)
+        return self._items([self._target(target) for target in targets])
 
     def _target(self, target: Target) -> str:
         text = self.expression(target.expression)
         return text if target.alias is None else f"{text} AS {quote_identifier(target.alias)}"
 
     def _from_list(self, items: list[FromItem]) -> str:
-        return ", ".join(self._from_item(item) for item in items)
+        return self._items([self._from_item(item) for item in items])
 
     def _from_item(self, item: FromItem) -> str:
         if isinstance(item, ast.TableItem):
@@ -201,14 +210,18 @@ class Deparser(ExpressionDeparser):
             right = f"({right})"
         word = {"inner": "JOIN", "left": "LEFT JOIN", "right": "RIGHT JOIN", "full": "FULL JOIN"}[item.kind]
         if item.natural:
-            return f"{self._from_item(item.left)} NATURAL {word} {right}"
-        if item.condition is None and not item.using:
-            return f"{self._from_item(item.left)} CROSS JOIN {right}"
-        if item.using:
-            using_alias = f" AS {quote_identifier(item.using_alias)}" if item.using_alias is not None else ""
-            return f"{self._from_item(item.left)} {word} {right} USING {_column_list(item.using)}{using_alias}"
-        assert item.condition is not None
-        return f"{self._from_item(item.left)} {word} {right} ON ({self.expression(item.condition)})"
+            word = f"NATURAL {word}"
+        elif item.using:
+            right += f" USING {_column_list(item.using)}"
+            right += f" AS {quote_identifier(item.using_alias)}" if item.using_alias is not None else ""
+        elif item.condition is not None:
+            right += f" ON {self._join_condition(item.condition)}"
+        else:
+            word = "CROSS JOIN"
+        return self._from_item(item.left) + self._line(f"{word} {right}", 5)
+
+    def _join_condition(self, condition: Expression) -> str:
+        return f"({self.expression(condition)})"
 
     def row_statement(self, statement: ast.Statement) -> str:
         """Format a query, INSERT, UPDATE, DELETE or MERGE. Raise 0A000 for any other statement."""

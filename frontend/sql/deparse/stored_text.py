@@ -67,7 +67,4 @@ def body_text(statements: Sequence[ast.Statement], *, is_return: bool) -> str:
     """Return the text of an SQL-standard body."""
     if is_return and isinstance(statements[0], ast.Select):
         return f"RETURN {deparse_expression(statements[0].targets[0].expression)}"
-    texts = [
-        deparse_query(each) if isinstance(each, ast.Select) else deparse_row_statement(each) for each in statements
-    ]
-    return "".join(["BEGIN ATOMIC\n", *[f" {text};\n" for text in texts], "END"])
+    return "".join(["BEGIN ATOMIC\n", *[f" {deparse_row_statement(each)};\n" for each in statements], "END"])

@@ -134,10 +134,7 @@ class ExpressionFormatter:
         order = ", ".join([self._text(key.expression) + (" DESC" if key.descending else "") for key in call.order_by])
         text = f"{function_name(call.signature)}({inner}"
         if call.within_group:
-            text = (
-                f"{function_name(call.signature)}({', '.join([self._text(item) for item in call.direct])}) WITHIN "
-                f"GROUP (ORDER BY {order}"
-            )
+            text = f"{self._call(call.signature, call.direct)} WITHIN GROUP (ORDER BY {order}"
         elif order:
             text += f" ORDER BY {order}"
         return f"{text})" + (f" FILTER (WHERE {self._text(call.filter)})" if call.filter is not None else "")
@@ -145,7 +142,7 @@ class ExpressionFormatter:
     def _text(self, expression: logical.Expression) -> str:
         if isinstance(expression, logical.ColumnRef):
             return self._column(expression.id)
-        if isinstance(expression, logical.Collate):
+        if isinstance(expression, logical.Collate | logical.ApplyTypmod):
             return self._text(expression.operand)
         if isinstance(expression, logical.ParameterRef):
             return f"${expression.number}"
@@ -163,8 +160,6 @@ class ExpressionFormatter:
             if expression.implicit and expression.path.method != "binary":
                 return operand
             return f"({operand})::{self._type(expression.type)}"
-        if isinstance(expression, logical.ApplyTypmod):
-            return self._text(expression.operand)
         if isinstance(expression, logical.BooleanOperation):
             return f"({f' {expression.operator.upper()} '.join([self._text(item) for item in expression.arguments])})"
         if isinstance(expression, logical.Not):
@@ -220,12 +215,7 @@ class ExpressionFormatter:
                 return f"{'JSON_OBJECT' if kind == 'object' else 'JSON_ARRAY'}({listed(arguments)})"
             case logical.SetReturningCall(signature=signature, arguments=arguments):
                 return self._call(signature, arguments)
-        parts = [
-            self._text(item)
-            for name in walk.child_fields(type(expression))
-            for item in _items(getattr(expression, name))
-        ]
-        return f"{type(expression).__name__.upper()}({', '.join(parts)})"
+        return f"{type(expression).__name__.upper()}({listed(list(walk.expressions_of(expression)))})"
 
     def _case(self, case: logical.CaseExpression) -> str:
         words = ["CASE"] if case.operand is None else ["CASE", self._text(case.operand)]
@@ -288,14 +278,6 @@ def _definitions(node: logical.Plan) -> dict[int, Any]:
         for identity, item in zip(columns, made, strict=False)
         if not (isinstance(item, logical.ColumnRef) and item.id == identity)
     }
-
-
-def _items(value: Any) -> list[logical.Expression]:
-    if isinstance(value, logical.Expression):
-        return [value]
-    if isinstance(value, tuple):
-        return [item for part in value for item in _items(part)]
-    return []
 
 
 def function_name(signature: str) -> str:

@@ -58,11 +58,7 @@ class _Qualifier:
     def query(self, node: ast.Select, scope: Scope) -> None:
         """Qualify a query and everything nested in it."""
         scope = self.with_queries(node.with_, scope)
-        for branch in (node.left, node.right):
-            if branch is not None:
-                self.query(branch, scope)
-        for item in node.from_:
-            self.item(item, scope)
+        self.inside([node.left, node.right, node.from_], scope)
         for name in node.__struct_fields__:
             if name not in ("with_", "left", "right", "from_", "position"):
                 self.inside(getattr(node, name), scope)
@@ -88,30 +84,15 @@ class _Qualifier:
             self.query(value, scope)
         elif isinstance(value, ast.Insert | ast.Update | ast.Delete):
             self.modification(value, scope)
-        elif isinstance(value, ast.FromItem):
-            self.item(value, scope)
+        elif isinstance(value, ast.TableItem):
+            self.relation(value, scope)
+            self.inside(value.sample, scope)
         elif isinstance(value, ast.Node):
             for name in value.__struct_fields__:
                 self.inside(getattr(value, name), scope)
         elif isinstance(value, list):
             for element in value:
                 self.inside(element, scope)
-
-    def item(self, item: ast.FromItem, scope: Scope) -> None:
-        """Qualify one FROM item."""
-        match item:
-            case ast.TableItem():
-                self.relation(item, scope)
-                self.inside(item.sample, scope)
-            case ast.SubqueryItem():
-                self.query(item.query, scope)
-            case ast.JoinItem():
-                self.item(item.left, scope)
-                self.item(item.right, scope)
-                self.inside(item.condition, scope)
-            case _:
-                for name in item.__struct_fields__:
-                    self.inside(getattr(item, name), scope)
 
     def relation(self, item: ast.TableItem, scope: Scope) -> None:
         """Add the schema to a relation name, unless the name refers to a WITH query."""
