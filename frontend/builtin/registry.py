@@ -43,6 +43,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import wraps
 from typing import Any, Protocol, TypeVar
 
 IDENTITY_VALUE = "identity nextval(regclass)"
@@ -220,6 +221,7 @@ def scalar(
     precompile: Callable[..., Callable[[Any], Any]] | None = None,
     blocking: bool = False,
     prepare: tuple[int, Callable[[Any], Callable[[Any], Any]]] | None = None,
+    commuted: str | None = None,
 ) -> Callable[[Function], Function]:
     """Register the decorated function as the implementation of each signature, e.g. "lower(text)".
 
@@ -231,6 +233,7 @@ def scalar(
         precompile: Takes all arguments but the first, if constant, and returns a function of the first alone.
         blocking: The function is a generator that yields seconds to wait and returns its result.
         prepare: The index of one of two arguments, and a function that takes it and returns a function of the other.
+        commuted: The signature of a function that takes the same two arguments in the opposite order.
     """
 
     def register(function: Function) -> Function:
@@ -239,9 +242,22 @@ def scalar(
         )
         for signature in signatures:
             _register_once(SCALARS, signature, implementation)
+        if commuted is not None:
+            scalar(commuted, context=context)(wraps(function)(_commuted(function, context)))
         return function
 
     return register
+
+
+def _commuted(function: Callable[..., Any], takes_context: bool) -> Callable[..., Any]:
+    if takes_context:
+        return lambda context, left, right: function(context, right, left)
+    return lambda left, right: function(right, left)
+
+
+def unchanged(value: Any) -> Any:
+    """Return the value: the implementation of a conversion, or a sort key, that changes nothing."""
+    return value
 
 
 def aggregate(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types.characters import NAME_LENGTH_MAX
+from frontend.types.interface import skip_space
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Role
 
 _PRIVILEGE_CODES = "arwdDxtXUCTcsA"
@@ -63,7 +64,7 @@ def _invalid(message: str, hint: str | None = None) -> SqlError:
 
 def _name(text: str, place: int) -> tuple[str, int]:
     """Parse a name, which may be partly or fully quoted. Return (name, offset after trailing whitespace)."""
-    place = _skip_space(text, place)
+    place = skip_space(text, place)
     name: list[str] = []
     is_quoted = False
     while place < len(text) and (is_quoted or text[place] in '_"' or text[place].isalnum()):
@@ -79,13 +80,7 @@ def _name(text: str, place: int) -> tuple[str, int]:
             raise SqlError(
                 "42622", "identifier too long", detail=f"Identifier must be less than {NAME_LENGTH_MAX + 1} characters."
             )
-    return "".join(name), _skip_space(text, place)
-
-
-def _skip_space(text: str, place: int) -> int:
-    while place < len(text) and text[place] in _WHITESPACE:
-        place += 1
-    return place
+    return "".join(name), skip_space(text, place)
 
 
 def _known(name: str, context: Context) -> str:

@@ -40,10 +40,7 @@ def parse_array(
     """
     position = 0
     bounds: list[tuple[int, int]] = []
-    while True:
-        match = _BOUNDS.match(text, position)
-        if match is None:
-            break
+    while (match := _BOUNDS.match(text, position)) is not None:
         first, last = (atoi(match[1]), atoi(match[2])) if match[2] is not None else (1, atoi(match[1]))
         if last < first:
             raise SqlError("2202E", "upper bound cannot be less than lower bound")
@@ -62,8 +59,7 @@ def parse_array(
         raise _malformed(text, '"[" must introduce explicitly-specified array dimensions.')
     if not rest.startswith("{"):
         raise _malformed(text, 'Array value must start with "{" or dimension information.')
-    parser = _Parser(rest, 0, delimiter, _keep)
-    value = parser.parse()  # Validate the whole structure before parsing any element.
+    value = _Parser(rest, delimiter).parse()  # Validate the whole structure before parsing any element.
     if bounds:
         shape = dimensions(value)
         if shape != [last - first + 1 for first, last in bounds]:
@@ -74,19 +70,14 @@ def parse_array(
     return shape_items(items, dimensions(value))
 
 
-def _keep(text: str) -> str:
-    return text
-
-
 class _Parser:
-    def __init__(self, text: str, position: int, delimiter: str, element: Callable[[str], Any]) -> None:
+    def __init__(self, text: str, delimiter: str) -> None:
         self.text = text
-        self.position = position
+        self.position = 0
         self.delimiter = delimiter
-        self.element = element
         self.special = frozenset('\\"{}' + delimiter)
         self.depth_of_elements: int | None = None
-        self.lengths: list[int | None] = []
+        self.lengths: dict[int, int] = {}
 
     def parse(self) -> list[Any]:
         value = self.parse_list(0)
@@ -128,17 +119,9 @@ class _Parser:
                 break
             if character != self.delimiter:
                 raise _malformed(self.text, "Unexpected array element.")
-        if len(self.lengths) <= depth:
-            self.lengths.extend([None] * (depth + 1 - len(self.lengths)))
-        known = self.lengths[depth]
-        if known is None:
-            self.lengths[depth] = len(items)
-        elif known != len(items):
-            raise self.mismatch()
+        if self.lengths.setdefault(depth, len(items)) != len(items):
+            raise _malformed(self.text, "Multidimensional arrays must have sub-arrays with matching dimensions.")
         return items
-
-    def mismatch(self) -> SqlError:
-        return _malformed(self.text, "Multidimensional arrays must have sub-arrays with matching dimensions.")
 
     def parse_element(self, depth: int) -> Any:
         if self.depth_of_elements is None:
@@ -190,13 +173,11 @@ class _Parser:
         self.position = position
         body = "".join(parts)
         if quoted:
-            return self.element(body)
+            return body
         body = body[:kept] + body[kept:].rstrip(" \t\n\v\f\r")
         if position < length and text[position] == "{":
             raise _malformed(text, 'Unexpected "{" character.')
-        if body.upper() == "NULL" and not kept:
-            return None
-        return self.element(body)
+        return None if body.upper() == "NULL" and not kept else body
 
 
 def flatten(value: list[Any]) -> Iterator[Any]:

@@ -7,13 +7,13 @@ the value unchanged.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.characters import integer_modifier
-from frontend.types.interface import TypeBehavior, malformed_binary
+from frontend.types.characters import length_modifier, text_output
+from frontend.types.interface import TypeBehavior, check_length, malformed_binary
 
 BITS_MAX = 2**31 - 8
 _LENGTH_MAX = 83886080  # The largest length allowed as a type modifier.
@@ -91,10 +91,6 @@ def _varbit_input(text: str, typmod: int, context: Context) -> str:
     return parse_bits(text)
 
 
-def _output(value: str, context: Context) -> str:
-    return value
-
-
 def _receive(fit: Callable[[str, int, bool], str]) -> Callable[[bytes, int, Context], str]:
     def receive(data: bytes, typmod: int, context: Context) -> str:
         if len(data) < 4:
@@ -103,10 +99,7 @@ def _receive(fit: Callable[[str, int, bool], str]) -> Callable[[bytes, int, Cont
         if not 0 <= length <= BITS_MAX:
             raise SqlError("22P03", "invalid length in external bit string")
         size = (length + 7) // 8
-        if len(data) - 4 != size:
-            raise malformed_binary(
-                "insufficient data left in message" if len(data) - 4 < size else "incorrect binary data format"
-            )
+        check_length(data, 4 + size)
         return fit(bits_of(int.from_bytes(data[4:], "big") >> size * 8 - length, length), typmod, False)
 
     return receive
@@ -117,25 +110,21 @@ def _send(value: str, context: Context) -> bytes:
     return _INT32.pack(len(value)) + int(value.ljust(size * 8, "0") or "0", 2).to_bytes(size, "big")
 
 
-def _length_in(type_name: str) -> Callable[[Sequence[str]], int]:
-    def typmod_in(modifiers: Sequence[str]) -> int:
-        if len(modifiers) != 1:
-            raise SqlError("22023", "invalid type modifier")
-        length = integer_modifier(modifiers[0])
-        if length < 1:
-            raise SqlError("22023", f"length for type {type_name} must be at least 1")
-        if length > _LENGTH_MAX:
-            raise SqlError("22023", f"length for type {type_name} cannot exceed {_LENGTH_MAX}")
-        return length
-
-    return typmod_in
-
-
 BEHAVIORS: dict[int, TypeBehavior] = {
     oids.BIT: TypeBehavior(
-        _bit_input, _output, _receive(fit_bits), _send, apply_typmod=fit_bits, typmod_in=_length_in("bit")
+        _bit_input,
+        text_output,
+        _receive(fit_bits),
+        _send,
+        apply_typmod=fit_bits,
+        typmod_in=length_modifier("bit", _LENGTH_MAX, 0),
     ),
     oids.VARBIT: TypeBehavior(
-        _varbit_input, _output, _receive(fit_varying), _send, apply_typmod=fit_varying, typmod_in=_length_in("varbit")
+        _varbit_input,
+        text_output,
+        _receive(fit_varying),
+        _send,
+        apply_typmod=fit_varying,
+        typmod_in=length_modifier("varbit", _LENGTH_MAX, 0),
     ),
 }

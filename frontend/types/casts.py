@@ -22,14 +22,14 @@ from functools import cache, partial
 from typing import Any, Literal
 
 from frontend.builtin import procs
-from frontend.builtin.registry import SCALARS, ScalarImplementation
+from frontend.builtin.registry import SCALARS, ScalarImplementation, unchanged
 from frontend.errors import unsupported
 from frontend.evaluation import costs
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import Cost
 from frontend.types import oids
 from frontend.types.arrays import VECTOR_ELEMENTS, flatten, map_elements
-from frontend.types.pg_type import PgTypeRow, pg_type_rows
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import sql_name, type_by_oid
 from frontend.types.user_types import checked_in_domain
@@ -99,10 +99,6 @@ def element_type(oid: int) -> int:
     return type_by_oid(oid).element
 
 
-def _fact(oid: int) -> PgTypeRow | None:
-    return pg_type_rows().get(oid)
-
-
 def is_binary_coercible(source: int, target: int) -> bool:
     """Check whether a value of type `source` can be used as type `target` without conversion."""
     if source == target or target in _ANY_TYPE:
@@ -118,7 +114,7 @@ def is_binary_coercible(source: int, target: int) -> bool:
     if target in _ANY_MULTIRANGE:
         return is_multirange(source)
     if target == oids.RECORD:
-        fact = _fact(form_of(source))
+        fact = pg_type_rows().get(form_of(source))
         return fact is None or fact.kind == "c"
     cast = procs.cast_between(source, target)
     return cast is not None and cast.method == "b" and cast.context == "i"
@@ -161,10 +157,6 @@ def _find(source: int, target: int) -> CastPath | None:
     return None
 
 
-def _identity(value: Any) -> Any:
-    return value
-
-
 def _to_unsigned(value: int) -> int:
     return value & 0xFFFFFFFF
 
@@ -181,7 +173,7 @@ def cast_implementation(path: CastPath) -> ScalarImplementation:
             return ScalarImplementation(_to_unsigned, "({0} & 4294967295)")
         if path.target == oids.INT4 and path.source in _UNSIGNED:
             return ScalarImplementation(_to_signed, "(({0} ^ 2147483648) - 2147483648)")
-        return ScalarImplementation(_identity, "{0}")
+        return ScalarImplementation(unchanged, "{0}")
     if path.method == "function":
         assert path.signature is not None
         implementation = SCALARS.get(path.signature)
@@ -212,8 +204,8 @@ def _into_domains(oid: int, context: Context, value: list[Any]) -> list[Any]:
 
 
 def _array_cast(element: ScalarImplementation) -> ScalarImplementation:
-    if element.call is _identity:
-        return ScalarImplementation(_identity, "{0}")
+    if element.call is unchanged:
+        return ScalarImplementation(unchanged, "{0}")
     call = element.call
     if element.context:
 
@@ -222,34 +214,20 @@ def _array_cast(element: ScalarImplementation) -> ScalarImplementation:
 
         return ScalarImplementation(with_context, context=True)
 
-    def without_context(value: list[Any]) -> list[Any]:
-        return map_elements(call, value)
-
-    return ScalarImplementation(without_context)
+    return ScalarImplementation(partial(map_elements, call))
 
 
 def _io_cast(source: int, target: int) -> ScalarImplementation:
     output, read = type_by_oid(source).output, type_by_oid(target).input
     if source in oids.STRING_TYPES and target in (oids.TEXT, oids.VARCHAR):
-        return ScalarImplementation(_identity, "{0}")
+        return ScalarImplementation(unchanged, "{0}")
     if target in (oids.TEXT, oids.VARCHAR, oids.UNKNOWN, oids.CSTRING):
-
-        def write(context: Context, value: Any) -> str:
-            return output(value, context)
-
-        return ScalarImplementation(write, context=True)
+        return ScalarImplementation(lambda context, value: output(value, context), context=True)
 
     if source in (oids.TEXT, oids.VARCHAR, oids.UNKNOWN, oids.CSTRING):
+        return ScalarImplementation(lambda context, value: read(value, -1, context), context=True)
 
-        def parse(context: Context, value: str) -> Any:
-            return read(value, -1, context)
-
-        return ScalarImplementation(parse, context=True)
-
-    def convert(context: Context, value: Any) -> Any:
-        return read(output(value, context), -1, context)
-
-    return ScalarImplementation(convert, context=True)
+    return ScalarImplementation(lambda context, value: read(output(value, context), -1, context), context=True)
 
 
 def typmod_cast(oid: int, typmod: int, explicit: bool) -> Callable[[Any], Any] | None:

@@ -7,15 +7,22 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
 from frontend.types import oids
 from frontend.types.integers import parse_integer, saturating_int
-from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary
+from frontend.types.interface import (
+    Decoder,
+    Encoder,
+    TypeBehavior,
+    check_length,
+    invalid_syntax,
+    simple_behavior,
+)
 
 NAME_LENGTH_MAX = 63
 CHARACTER_LENGTH_MAX = 10485760
@@ -45,7 +52,7 @@ def _text_input(text: str, typmod: int, context: Context) -> str:
     return text
 
 
-def _text_output(value: str, context: Context) -> str:
+def text_output(value: str, context: Context) -> str:
     return value
 
 
@@ -65,16 +72,18 @@ def _text_decoder(typmod: int, context: Context) -> Decoder:
     return decode_utf8
 
 
-def _length_in(type_name: str) -> Any:
+def length_modifier(type_name: str, length_max: int, header: int) -> Callable[[Sequence[str]], int]:
+    """Return the parser of a modifier such as that of varchar(n), which is stored as `n + header`."""
+
     def typmod_in(modifiers: Sequence[str]) -> int:
         if len(modifiers) != 1:
             raise SqlError("22023", "invalid type modifier")
         length = integer_modifier(modifiers[0])
         if length < 1:
             raise SqlError("22023", f"length for type {type_name} must be at least 1")
-        if length > CHARACTER_LENGTH_MAX:
-            raise SqlError("22023", f"length for type {type_name} cannot exceed {CHARACTER_LENGTH_MAX}")
-        return length + _HEADER
+        if length > length_max:
+            raise SqlError("22023", f"length for type {type_name} cannot exceed {length_max}")
+        return length + header
 
     return typmod_in
 
@@ -114,22 +123,6 @@ def bpchar_typmod(value: str, typmod: int, explicit: bool) -> str:
     return value.ljust(length)
 
 
-def _varchar_input(text: str, typmod: int, context: Context) -> str:
-    return varchar_typmod(text, typmod, False)
-
-
-def _bpchar_input(text: str, typmod: int, context: Context) -> str:
-    return bpchar_typmod(text, typmod, False)
-
-
-def _varchar_receive(data: bytes, typmod: int, context: Context) -> str:
-    return varchar_typmod(decode_utf8(data), typmod, False)
-
-
-def _bpchar_receive(data: bytes, typmod: int, context: Context) -> str:
-    return bpchar_typmod(decode_utf8(data), typmod, False)
-
-
 def bpchar_key(value: str) -> str:
     """Return the comparison and hash key of a char(n) value: its text without trailing spaces."""
     return value.rstrip(" ")
@@ -143,11 +136,7 @@ def truncate_name(text: str) -> str:
     return encoded[:NAME_LENGTH_MAX].decode(errors="ignore")
 
 
-def _name_input(text: str, typmod: int, context: Context) -> str:
-    return truncate_name(text)
-
-
-def _name_receive(data: bytes, typmod: int, context: Context) -> str:
+def _name_receive(data: bytes) -> str:
     text = decode_utf8(data)
     if len(data) > NAME_LENGTH_MAX:
         raise SqlError("42622", "identifier too long", detail="Identifier must be less than 64 characters.")
@@ -179,20 +168,6 @@ def char_from_text(text: str) -> str:
     return char_from_byte(text.encode()[0]) if text else ""
 
 
-def _char_input(text: str, typmod: int, context: Context) -> str:
-    return char_from_text(text)
-
-
-def _char_receive(data: bytes, typmod: int, context: Context) -> str:
-    if len(data) != 1:
-        raise malformed_binary("insufficient data left in message" if not data else "incorrect binary data format")
-    return char_from_byte(data[0])
-
-
-def _char_send(value: str, context: Context) -> bytes:
-    return bytes([char_to_byte(value)])
-
-
 # boolean
 
 _TRUE = frozenset({"t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"})
@@ -215,9 +190,7 @@ def _bool_output(value: bool, context: Context) -> str:
 
 
 def _bool_receive(data: bytes, typmod: int, context: Context) -> bool:
-    if len(data) != 1:
-        raise malformed_binary("insufficient data left in message" if not data else "incorrect binary data format")
-    return data[0] != 0
+    return check_length(data, 1)[0] != 0
 
 
 def _bool_send(value: bool, context: Context) -> bytes:
@@ -323,33 +296,13 @@ def parse_uuid(text: str) -> str:
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
-def _uuid_input(text: str, typmod: int, context: Context) -> str:
-    return parse_uuid(text)
-
-
-def _uuid_receive(data: bytes, typmod: int, context: Context) -> str:
-    return _uuid_from_binary(data)
-
-
 def _uuid_from_binary(data: bytes) -> str:
-    if len(data) != 16:
-        raise malformed_binary(
-            "insufficient data left in message" if len(data) < 16 else "incorrect binary data format"
-        )
-    digits = data.hex()
+    digits = check_length(data, 16).hex()
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
 def _uuid_to_binary(value: str) -> bytes:
     return bytes.fromhex(value.replace("-", ""))
-
-
-def _uuid_send(value: str, context: Context) -> bytes:
-    return _uuid_to_binary(value)
-
-
-def _ascii_encoder(context: Context) -> Encoder:
-    return str.encode
 
 
 # tid and pg_lsn: a tid value is (block, offset), and a pg_lsn value is an int.
@@ -360,24 +313,14 @@ _TID_BLOCK_BITS = 112
 _TID = re.compile(r"\(\s*(\d+),\s*(\d+)\)\Z", re.ASCII)
 
 
-def _tid_input(text: str, typmod: int, context: Context) -> tuple[int, int]:
+def _tid_input(text: str) -> tuple[int, int]:
     match = _TID.match(text)
     if match is None or len(match[1]) > 40 or int(match[1]) >> _TID_BLOCK_BITS or saturating_int(match[2]) >= 2**16:
         raise invalid_syntax("tid", text)
     return int(match[1]), saturating_int(match[2])
 
 
-def _tid_output(value: tuple[int, int], context: Context) -> str:
-    return f"({value[0]},{value[1]})"
-
-
-def _tid_receive(data: bytes, typmod: int, context: Context) -> tuple[int, int]:
-    if len(data) != 6:
-        raise malformed_binary("insufficient data left in message" if len(data) < 6 else "incorrect binary data format")
-    return struct.unpack(">IH", data)
-
-
-def _tid_send(value: tuple[int, int], context: Context) -> bytes:
+def _tid_send(value: tuple[int, int]) -> bytes:
     if value[0] >= 2**32:
         raise SqlError("22003", "tid out of range for the binary format", hint="Select ctid::text instead.")
     return struct.pack(">IH", *value)
@@ -386,94 +329,46 @@ def _tid_send(value: tuple[int, int], context: Context) -> bytes:
 _LSN = re.compile(r"([0-9a-fA-F]{1,8})/([0-9a-fA-F]{1,8})\Z")
 
 
-def _lsn_input(text: str, typmod: int, context: Context) -> int:
+def _lsn_input(text: str) -> int:
     match = _LSN.match(text)
     if match is None:
         raise invalid_syntax("pg_lsn", text)
     return int(match[1], 16) << 32 | int(match[2], 16)
 
 
-def _lsn_output(value: int, context: Context) -> str:
-    return f"{value >> 32:X}/{value & 0xFFFFFFFF:X}"
+_TEXT = TypeBehavior(
+    _text_input, text_output, _text_receive, _text_send, text_encoder=_text_encoder, binary_encoder=_text_encoder
+)
 
 
-def _lsn_receive(data: bytes, typmod: int, context: Context) -> int:
-    if len(data) != 8:
-        raise malformed_binary("insufficient data left in message" if len(data) < 8 else "incorrect binary data format")
-    return int.from_bytes(data, "big")
-
-
-def _lsn_send(value: int, context: Context) -> bytes:
-    return value.to_bytes(8, "big")
-
-
-def _void_input(text: str, typmod: int, context: Context) -> None:
-    return None
-
-
-def _void_output(value: object, context: Context) -> str:
-    return ""
-
-
-def _void_receive(data: bytes, typmod: int, context: Context) -> None:
-    return None
-
-
-def _void_send(value: object, context: Context) -> bytes:
-    return b""
-
-
-def _plain() -> TypeBehavior:
-    return TypeBehavior(
-        _text_input,
-        _text_output,
-        _text_receive,
-        _text_send,
-        text_encoder=_text_encoder,
-        binary_encoder=_text_encoder,
-        text_decoder=_text_decoder,
-        binary_decoder=_text_decoder,
+def _with_length(type_name: str, fit: Callable[[str, int, bool], str]) -> TypeBehavior:
+    return replace(
+        _TEXT,
+        input=lambda text, typmod, context: fit(text, typmod, False),
+        receive=lambda data, typmod, context: fit(decode_utf8(data), typmod, False),
+        apply_typmod=fit,
+        typmod_in=length_modifier(type_name, CHARACTER_LENGTH_MAX, _HEADER),
+        typmod_out=_length_out,
     )
 
 
 BEHAVIORS: dict[int, TypeBehavior] = {
-    oids.TEXT: _plain(),
-    oids.UNKNOWN: _plain(),
-    oids.CSTRING: _plain(),
-    oids.PG_NODE_TREE: _plain(),
-    oids.VARCHAR: TypeBehavior(
-        _varchar_input,
-        _text_output,
-        _varchar_receive,
-        _text_send,
-        apply_typmod=varchar_typmod,
-        typmod_in=_length_in("varchar"),
-        typmod_out=_length_out,
-        text_encoder=_text_encoder,
-        binary_encoder=_text_encoder,
+    **dict.fromkeys(
+        (oids.TEXT, oids.UNKNOWN, oids.CSTRING, oids.PG_NODE_TREE),
+        replace(_TEXT, text_decoder=_text_decoder, binary_decoder=_text_decoder),
     ),
-    oids.BPCHAR: TypeBehavior(
-        _bpchar_input,
-        _text_output,
-        _bpchar_receive,
-        _text_send,
-        apply_typmod=bpchar_typmod,
-        typmod_in=_length_in("char"),
-        typmod_out=_length_out,
-        text_encoder=_text_encoder,
-        binary_encoder=_text_encoder,
-        sort_key=bpchar_key,
-        hash_key=bpchar_key,
+    oids.VARCHAR: _with_length("varchar", varchar_typmod),
+    oids.BPCHAR: replace(_with_length("char", bpchar_typmod), sort_key=bpchar_key, hash_key=bpchar_key),
+    oids.NAME: simple_behavior(truncate_name, str, _name_receive, str.encode),
+    oids.CHAR: replace(
+        simple_behavior(
+            char_from_text,
+            str,
+            lambda data: char_from_byte(check_length(data, 1)[0]),
+            lambda value: bytes([char_to_byte(value)]),
+        ),
+        sort_key=char_to_byte,
     ),
-    oids.NAME: TypeBehavior(
-        _name_input,
-        _text_output,
-        _name_receive,
-        _text_send,
-        text_encoder=_text_encoder,
-        binary_encoder=_text_encoder,
-    ),
-    oids.CHAR: TypeBehavior(_char_input, _text_output, _char_receive, _char_send, sort_key=char_to_byte),
     oids.BOOL: TypeBehavior(
         _bool_input,
         _bool_output,
@@ -483,15 +378,15 @@ BEHAVIORS: dict[int, TypeBehavior] = {
         binary_encoder=lambda context: _BOOL_BINARY.__getitem__,
     ),
     oids.BYTEA: TypeBehavior(_bytea_input, _bytea_output, _bytea_receive, _bytea_send, text_encoder=_bytea_encoder),
-    oids.UUID: TypeBehavior(
-        _uuid_input,
-        _text_output,
-        _uuid_receive,
-        _uuid_send,
-        text_encoder=_ascii_encoder,
-        binary_encoder=lambda context: _uuid_to_binary,
+    oids.UUID: simple_behavior(parse_uuid, str, _uuid_from_binary, _uuid_to_binary),
+    oids.TID: simple_behavior(
+        _tid_input, "({0[0]},{0[1]})".format, lambda data: struct.unpack(">IH", check_length(data, 6)), _tid_send
     ),
-    oids.TID: TypeBehavior(_tid_input, _tid_output, _tid_receive, _tid_send),
-    oids.PG_LSN: TypeBehavior(_lsn_input, _lsn_output, _lsn_receive, _lsn_send),
-    oids.VOID: TypeBehavior(_void_input, _void_output, _void_receive, _void_send),
+    oids.PG_LSN: simple_behavior(
+        _lsn_input,
+        lambda value: f"{value >> 32:X}/{value & 0xFFFFFFFF:X}",
+        lambda data: int.from_bytes(check_length(data, 8)),
+        lambda value: value.to_bytes(8),
+    ),
+    oids.VOID: simple_behavior(lambda text: None, lambda value: "", lambda data: None, lambda value: b""),
 }

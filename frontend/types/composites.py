@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.types.interface import TypeBehavior, malformed_binary
+from frontend.types.ranges import read_field
 from storage.catalog.objects import Column
 from storage.encoding.records import record_class_for
 
@@ -35,39 +36,12 @@ def split_record(text: str, count: int) -> Iterator[str | None]:
             if text[place : place + 1] != ",":
                 raise _malformed(text, "Too few columns.")
             place += 1
-        if text[place : place + 1] in (",", ")"):
-            yield None
-            continue
-        field, place = _field(text, place)
+        field, place = read_field("record", text, text, place, ",)")
         yield field
     if text[place : place + 1] != ")":
         raise _malformed(text, "Too many columns.")
     if text[place + 1 :].strip(_SPACE):
         raise _malformed(text, "Junk after right parenthesis.")
-
-
-def _field(text: str, place: int) -> tuple[str, int]:
-    """Parse one field and return (text, end offset). Quotes may appear anywhere and are doubled inside quotes."""
-    parts = []
-    quoted = False
-    while quoted or text[place : place + 1] not in (",", ")"):
-        character = text[place : place + 1]
-        if not character:
-            raise _malformed(text, "Unexpected end of input.")
-        place += 1
-        if character == "\\":
-            if place == len(text):
-                raise _malformed(text, "Unexpected end of input.")
-            parts.append(text[place])
-            place += 1
-        elif character != '"':
-            parts.append(character)
-        elif quoted and text[place : place + 1] == '"':
-            parts.append('"')
-            place += 1
-        else:
-            quoted = not quoted
-    return "".join(parts), place
 
 
 def composite_behavior(

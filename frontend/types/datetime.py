@@ -35,8 +35,13 @@ TIMESTAMP_MIN = DATE_MIN * MICROSECONDS_PER_DAY
 TIMESTAMP_END = 9223371331200000000  # 294277-01-01
 MICROSECONDS_PER_MINUTE = 60_000_000
 MICROSECONDS_PER_HOUR = 3_600_000_000
-MONTH_NAMES = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
-DAY_NAMES = ("Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat")
+FULL_MONTH_NAMES = (
+    "January", "February", "March", "April", "May", "June",
+    "July", "August", "September", "October", "November", "December",
+)  # fmt: skip
+FULL_DAY_NAMES = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday")
+MONTH_NAMES = tuple([name[:3] for name in FULL_MONTH_NAMES])
+DAY_NAMES = tuple([name[:3] for name in FULL_DAY_NAMES])
 
 _MINUTE_TEXTS = tuple(f"{minute // 60:02d}:{minute % 60:02d}" for minute in range(24 * 60 + 1))
 _SECOND_TEXTS = tuple(f":{second:02d}" for second in range(60))

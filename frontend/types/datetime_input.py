@@ -22,9 +22,11 @@ from frontend.types.datetime import (
     DATE_INFINITY,
     DATE_MIN,
     DATE_NEGATIVE_INFINITY,
+    DAY_NAMES,
+    FULL_DAY_NAMES,
+    FULL_MONTH_NAMES,
     JULIAN_DAY_OF_EPOCH,
     MICROSECONDS_PER_HOUR,
-    MICROSECONDS_PER_MINUTE,
     TIMESTAMP_END,
     TIMESTAMP_INFINITY,
     TIMESTAMP_MIN,
@@ -48,49 +50,10 @@ from frontend.types.zones import (
     zone_of_abbreviation,
 )
 
-_MONTHS = {
-    name[:length]: number
-    for number, name in enumerate(
-        (
-            "january",
-            "february",
-            "march",
-            "april",
-            "may",
-            "june",
-            "july",
-            "august",
-            "september",
-            "october",
-            "november",
-            "december",
-        ),
-        1,
-    )
-    for length in (3, len(name))
-} | {"sept": 9}
-_WEEKDAYS = frozenset(
-    [
-        "sun",
-        "sunday",
-        "mon",
-        "monday",
-        "tue",
-        "tues",
-        "tuesday",
-        "wed",
-        "wednesday",
-        "weds",
-        "thu",
-        "thur",
-        "thurs",
-        "thursday",
-        "fri",
-        "friday",
-        "sat",
-        "saturday",
-    ]
-)
+_MONTHS = {name[:length].lower(): number for number, name in enumerate(FULL_MONTH_NAMES, 1) for length in (3, None)} | {
+    "sept": 9
+}
+_WEEKDAYS = {name.lower() for name in (*DAY_NAMES, *FULL_DAY_NAMES)} | {"tues", "weds", "thur", "thurs"}
 _IGNORED = frozenset({"at", "on"})
 _DAYS_FROM_TODAY = {"today": 0, "tomorrow": 1, "yesterday": -1}
 _JULIAN = frozenset({"j", "jd", "julian"})
@@ -163,8 +126,6 @@ def _split(text: str, characters_max: int) -> list[tuple[int, str]]:
             raise _FormatError
         position = match.end()
         kind = match.lastgroup
-        if kind == "delimiter":
-            kind = "date"
         field = match.group().lower()
         if kind in ("space", "ignored"):
             continue
@@ -237,12 +198,7 @@ def parse_clock(field: str) -> int:
         microseconds = _microseconds_of(fraction or "")
     if minute > 59 or seconds > 60:
         raise _RangeError(False)
-    return (
-        hour * MICROSECONDS_PER_HOUR
-        + minute * MICROSECONDS_PER_MINUTE
-        + seconds * MICROSECONDS_PER_SECOND
-        + microseconds
-    )
+    return ((hour * 60 + minute) * 60 + seconds) * MICROSECONDS_PER_SECOND + microseconds
 
 
 def parse_zone_offset(field: str) -> int:
@@ -428,11 +384,7 @@ class _Reader:
         if self.time_only and (minute > 59 or second > 60 or hour > 24):
             raise _RangeError(False)
         self.mark(_CLOCK)
-        self.time = (
-            (hour * 60 + minute) * MICROSECONDS_PER_MINUTE
-            + second * MICROSECONDS_PER_SECOND
-            + _microseconds_of(fraction)
-        )
+        self.time = ((hour * 60 + minute) * 60 + second) * MICROSECONDS_PER_SECOND + _microseconds_of(fraction)
         if self.time > MICROSECONDS_PER_DAY:
             raise _RangeError(False)
 
@@ -455,7 +407,7 @@ class _Reader:
                 self.set_day(value)
             else:
                 self.set_month(value)
-        elif have == _YEAR:
+        elif have in (_YEAR, _DAY):
             self.set_month(value)
         elif have == _MONTH:
             if self.month_is_text and (length >= 3 or self.order == "YMD"):
@@ -470,8 +422,6 @@ class _Reader:
                 self.two_digits = False
             else:
                 self.set_day(value)
-        elif have == _DAY:
-            self.set_month(value)
         elif have == _MONTH | _DAY:
             self.set_year(value, length)
         elif have == _WHOLE_DATE:
@@ -579,12 +529,9 @@ class _Reader:
                 raise _FormatError
             if type(self.zone) is Zone and self.seen & _WHOLE_DATE != _WHOLE_DATE:
                 raise _FormatError  # The zone's offset depends on the date.
-            if self.days is None and self.seen & _WHOLE_DATE == _WHOLE_DATE:
-                self.days = self.calendar_days()
-            return ParsedDatetime(None, self.days, self.time, self.zone, self.is_now)
-        if self.seen & _WHOLE_DATE != _WHOLE_DATE:
+        elif self.seen & _WHOLE_DATE != _WHOLE_DATE:
             raise _FormatError
-        if self.days is None:
+        if self.days is None and self.seen & _WHOLE_DATE == _WHOLE_DATE:
             self.days = self.calendar_days()
         return ParsedDatetime(None, self.days, self.time, self.zone, self.is_now)
 
@@ -720,9 +667,7 @@ def parse_timetz(text: str, context: Context) -> tuple[int, int]:
     """
     reading = _read(text, "time with time zone", context, time_only=True)
     zone = reading.zone if reading.zone is not None else context_zone(context)
-    days = reading.days
-    if days is None:
-        days = utc_to_local(context.transaction_timestamp, context_zone(context)) // MICROSECONDS_PER_DAY
+    days = today(context) if reading.days is None else reading.days
     return reading.time, -zone.offset_of_local(days * MICROSECONDS_PER_DAY + reading.time)
 
 

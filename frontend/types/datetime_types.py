@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from frontend.errors import SqlError
@@ -15,9 +16,8 @@ from frontend.types.datetime import (
     DATE_INFINITY,
     DATE_MIN,
     DATE_NEGATIVE_INFINITY,
-    TIMESTAMP_END,
-    TIMESTAMP_MIN,
     Interval,
+    check_timestamp,
     context_zone,
     date_out_of_range,
     format_date,
@@ -26,7 +26,6 @@ from frontend.types.datetime import (
     format_timetz,
     is_infinite_timestamp,
     round_microseconds,
-    timestamp_out_of_range,
     timestamp_text_encoder,
     timestamptz_text_encoder,
 )
@@ -40,7 +39,7 @@ from frontend.types.datetime_input import (
     plain_time,
     plain_timestamp,
 )
-from frontend.types.interface import Decoder, Encoder, TypeBehavior, malformed_binary
+from frontend.types.interface import Decoder, Encoder, Input, TypeBehavior, check_length, keep_value
 from frontend.types.interval import (
     format_interval,
     interval_input,
@@ -92,15 +91,8 @@ def timetz_typmod(value: tuple[int, int], typmod: int, explicit: bool) -> tuple[
     return time_typmod(value[0], typmod, explicit), value[1]
 
 
-def _check_length(data: bytes, length: int) -> None:
-    if len(data) < length:
-        raise malformed_binary("insufficient data left in message")
-    if len(data) > length:
-        raise malformed_binary()
-
-
 def _date_receive(data: bytes, typmod: int, context: Context) -> int:
-    _check_length(data, 4)
+    check_length(data, 4)
     value: int = _INT32.unpack(data)[0]
     if value in (DATE_INFINITY, DATE_NEGATIVE_INFINITY) or DATE_MIN <= value < DATE_END:
         return value
@@ -108,17 +100,13 @@ def _date_receive(data: bytes, typmod: int, context: Context) -> int:
 
 
 def _timestamp_receive(data: bytes, typmod: int, context: Context) -> int:
-    _check_length(data, 8)
+    check_length(data, 8)
     value: int = _INT64.unpack(data)[0]
-    if is_infinite_timestamp(value):
-        return value
-    if not TIMESTAMP_MIN <= value < TIMESTAMP_END:
-        raise timestamp_out_of_range()
-    return timestamp_typmod(value, typmod, False)
+    return value if is_infinite_timestamp(value) else timestamp_typmod(check_timestamp(value), typmod, False)
 
 
 def _time_receive(data: bytes, typmod: int, context: Context) -> int:
-    _check_length(data, 8)
+    check_length(data, 8)
     value: int = _INT64.unpack(data)[0]
     if not 0 <= value <= MICROSECONDS_PER_DAY:
         raise SqlError("22008", "time out of range")
@@ -126,7 +114,7 @@ def _time_receive(data: bytes, typmod: int, context: Context) -> int:
 
 
 def _timetz_receive(data: bytes, typmod: int, context: Context) -> tuple[int, int]:
-    _check_length(data, 12)
+    check_length(data, 12)
     time, zone = _TIMETZ.unpack(data)
     if not 0 <= time <= MICROSECONDS_PER_DAY:
         raise SqlError("22008", "time out of range")
@@ -136,52 +124,12 @@ def _timetz_receive(data: bytes, typmod: int, context: Context) -> tuple[int, in
 
 
 def _interval_receive(data: bytes, typmod: int, context: Context) -> Interval:
-    _check_length(data, 16)
+    check_length(data, 16)
     return interval_typmod(interval_receive(data), typmod, False)
 
 
-def _date_input(text: str, typmod: int, context: Context) -> int:
-    return parse_date(text, context)
-
-
-def _timestamp_input(text: str, typmod: int, context: Context) -> int:
-    return timestamp_typmod(parse_timestamp(text, context), typmod, False)
-
-
-def _timestamptz_input(text: str, typmod: int, context: Context) -> int:
-    return timestamp_typmod(parse_timestamptz(text, context), typmod, False)
-
-
-def _time_input(text: str, typmod: int, context: Context) -> int:
-    return time_typmod(parse_time(text, context), typmod, False)
-
-
-def _timetz_input(text: str, typmod: int, context: Context) -> tuple[int, int]:
-    return timetz_typmod(parse_timetz(text, context), typmod, False)
-
-
-def _date_output(value: int, context: Context) -> str:
-    return format_date(value, context.date_style)
-
-
-def _timestamp_output(value: int, context: Context) -> str:
-    return format_timestamp(value, context.date_style)
-
-
-def _timestamptz_output(value: int, context: Context) -> str:
-    return format_timestamp(value, context.date_style, context_zone(context))
-
-
-def _time_output(value: int, context: Context) -> str:
-    return format_time(value)
-
-
-def _timetz_output(value: tuple[int, int], context: Context) -> str:
-    return format_timetz(value)
-
-
-def _interval_output(value: Interval, context: Context) -> str:
-    return format_interval(value, context.interval_style)
+def _input(parse: Callable[[str, Context], Any], fit: Callable[[Any, int, bool], Any] = keep_value) -> Input:
+    return lambda text, typmod, context: fit(parse(text, context), typmod, False)
 
 
 def _date_encoder(context: Context) -> Encoder:
@@ -197,24 +145,12 @@ def _date_decoder(typmod: int, context: Context) -> Decoder:
     return decode
 
 
-def _timestamp_decoder(typmod: int, context: Context) -> Decoder:
-    def decode(data: bytes) -> int:
-        value = plain_timestamp(data, None)
-        if value is None:
-            value = parse_timestamp(decode_utf8(data), context)
-        return timestamp_typmod(value, typmod, False)
-
-    return decode
-
-
-def _timestamptz_decoder(typmod: int, context: Context) -> Decoder:
-    zone = context_zone(context)
+def _timestamp_decoder(has_zone: bool, typmod: int, context: Context) -> Decoder:
+    zone, parse = (context_zone(context), parse_timestamptz) if has_zone else (None, parse_timestamp)
 
     def decode(data: bytes) -> int:
         value = plain_timestamp(data, zone)
-        if value is None:
-            value = parse_timestamptz(decode_utf8(data), context)
-        return timestamp_typmod(value, typmod, False)
+        return timestamp_typmod(parse(decode_utf8(data), context) if value is None else value, typmod, False)
 
     return decode
 
@@ -228,18 +164,7 @@ def _time_decoder(typmod: int, context: Context) -> Decoder:
 
 
 def _packed(packer: struct.Struct) -> Callable[[Any, Context], bytes]:
-    def send(value: Any, context: Context) -> bytes:
-        return packer.pack(value)
-
-    return send
-
-
-def _timetz_send(value: tuple[int, int], context: Context) -> bytes:
-    return _TIMETZ.pack(*value)
-
-
-def _interval_send(value: Interval, context: Context) -> bytes:
-    return interval_send(value)
+    return lambda value, context: packer.pack(value)
 
 
 def timetz_key(value: tuple[int, int]) -> tuple[int, int]:
@@ -247,45 +172,37 @@ def timetz_key(value: tuple[int, int]) -> tuple[int, int]:
     return value[0] + value[1] * MICROSECONDS_PER_SECOND, value[1]
 
 
-def _timestamp(
-    read: Callable[[str, int, Context], int],
-    write: Callable[[int, Context], str],
-    suffix: str,
-    text_encoder: Callable[[Context], Encoder],
-    text_decoder: Callable[[int, Context], Decoder],
-) -> TypeBehavior:
+def _timestamp(*, has_zone: bool) -> TypeBehavior:
     """Build the behavior of timestamp or timestamptz. Both hold microseconds and differ only in their text."""
     return TypeBehavior(
-        read,
-        write,
+        _input(parse_timestamptz if has_zone else parse_timestamp, timestamp_typmod),
+        lambda value, context: format_timestamp(value, context.date_style, context_zone(context) if has_zone else None),
         _timestamp_receive,
         _packed(_INT64),
         apply_typmod=timestamp_typmod,
-        typmod_in=_precision_in("TIMESTAMP", suffix),
+        typmod_in=_precision_in("TIMESTAMP", " WITH TIME ZONE" if has_zone else ""),
         typmod_out=_precision_out,
-        text_encoder=text_encoder,
+        text_encoder=timestamptz_text_encoder if has_zone else timestamp_text_encoder,
         binary_encoder=lambda context: _INT64.pack,
-        text_decoder=text_decoder,
+        text_decoder=partial(_timestamp_decoder, has_zone),
     )
 
 
 BEHAVIORS: dict[int, TypeBehavior] = {
     oids.DATE: TypeBehavior(
-        _date_input,
-        _date_output,
+        _input(parse_date),
+        lambda value, context: format_date(value, context.date_style),
         _date_receive,
         _packed(_INT32),
         text_encoder=_date_encoder,
         binary_encoder=lambda context: _INT32.pack,
         text_decoder=_date_decoder,
     ),
-    oids.TIMESTAMP: _timestamp(_timestamp_input, _timestamp_output, "", timestamp_text_encoder, _timestamp_decoder),
-    oids.TIMESTAMPTZ: _timestamp(
-        _timestamptz_input, _timestamptz_output, " WITH TIME ZONE", timestamptz_text_encoder, _timestamptz_decoder
-    ),
+    oids.TIMESTAMP: _timestamp(has_zone=False),
+    oids.TIMESTAMPTZ: _timestamp(has_zone=True),
     oids.TIME: TypeBehavior(
-        _time_input,
-        _time_output,
+        _input(parse_time, time_typmod),
+        lambda value, context: format_time(value),
         _time_receive,
         _packed(_INT64),
         apply_typmod=time_typmod,
@@ -295,10 +212,10 @@ BEHAVIORS: dict[int, TypeBehavior] = {
         binary_encoder=lambda context: _INT64.pack,
     ),
     oids.TIMETZ: TypeBehavior(
-        _timetz_input,
-        _timetz_output,
+        _input(parse_timetz, timetz_typmod),
+        lambda value, context: format_timetz(value),
         _timetz_receive,
-        _timetz_send,
+        lambda value, context: _TIMETZ.pack(*value),
         apply_typmod=timetz_typmod,
         typmod_in=_precision_in("TIME", " WITH TIME ZONE"),
         typmod_out=_precision_out,
@@ -306,9 +223,9 @@ BEHAVIORS: dict[int, TypeBehavior] = {
     ),
     oids.INTERVAL: TypeBehavior(
         interval_input,
-        _interval_output,
+        lambda value, context: format_interval(value, context.interval_style),
         _interval_receive,
-        _interval_send,
+        lambda value, context: interval_send(value),
         apply_typmod=interval_typmod,
         typmod_in=interval_typmod_in,
         typmod_out=interval_typmod_out,

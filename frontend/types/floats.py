@@ -10,29 +10,22 @@ from __future__ import annotations
 import math
 import re
 import struct
+from collections.abc import Callable
+from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary
+from frontend.types.interface import Decoder, Encoder, TypeBehavior, check_length, invalid_syntax
 
 _FLOAT4 = struct.Struct(">f")
 _FLOAT8 = struct.Struct(">d")
 _NUMBER = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\Z")
 _HEXADECIMAL = re.compile(r"[+-]?0[xX](?:[0-9a-fA-F]+(?:\.[0-9a-fA-F]*)?|\.[0-9a-fA-F]+)(?:[pP][+-]?[0-9]+)?\Z")
-_SPECIAL = {
-    "nan": math.nan,
-    "+nan": math.nan,
-    "-nan": math.nan,
-    "infinity": math.inf,
-    "+infinity": math.inf,
-    "-infinity": -math.inf,
-    "inf": math.inf,
-    "+inf": math.inf,
-    "-inf": -math.inf,
-}
+_SPECIAL = {sign + word: float(sign + word) for sign in ("", "+", "-") for word in ("inf", "infinity")}
+_SPECIAL |= dict.fromkeys(("nan", "+nan", "-nan"), math.nan)
 # PostgreSQL requires the shortest digits to lie strictly between the midpoints to the adjacent doubles. Python also
 # accepts a midpoint itself. A midpoint can only have that few digits for integers above 2**53 (1e23 is the best-known
 # case).
@@ -167,75 +160,28 @@ def float_hash_key(value: float) -> Any:
     return "NaN" if value != value else value
 
 
-def _float8_input(text: str, typmod: int, context: Context) -> float:
-    return parse_float8(text)
+def _behavior(packer: struct.Struct, parse: Callable[[str], float], write: Callable[[float, int], str]) -> TypeBehavior:
+    def text_encoder(context: Context) -> Encoder:
+        digits = context.extra_float_digits
+        return lambda value: write(value, digits).encode()
 
-
-def _float8_output(value: float, context: Context) -> str:
-    return format_float8(value, context.extra_float_digits)
-
-
-def _float4_input(text: str, typmod: int, context: Context) -> float:
-    return parse_float4(text)
-
-
-def _float4_output(value: float, context: Context) -> str:
-    return format_float4(value, context.extra_float_digits)
-
-
-def _receive(packer: struct.Struct) -> Any:
-    def receive(data: bytes, typmod: int, context: Context) -> float:
-        if len(data) != packer.size:
-            raise malformed_binary(
-                "insufficient data left in message" if len(data) < packer.size else "incorrect binary data format"
-            )
-        return packer.unpack(data)[0]  # type: ignore[no-any-return]
-
-    return receive
-
-
-def _float8_text_encoder(context: Context) -> Encoder:
-    digits = context.extra_float_digits
-    return lambda value: format_float8(value, digits).encode()
-
-
-def _float4_text_encoder(context: Context) -> Encoder:
-    digits = context.extra_float_digits
-    return lambda value: format_float4(value, digits).encode()
+    return TypeBehavior(
+        lambda text, typmod, context: parse(text),
+        lambda value, context: write(value, context.extra_float_digits),
+        lambda data, typmod, context: packer.unpack(check_length(data, packer.size))[0],
+        lambda value, context: packer.pack(value),
+        text_encoder=text_encoder,
+        binary_encoder=lambda context: packer.pack,
+        sort_key=float_key,
+        hash_key=float_hash_key,
+    )
 
 
 def _float8_text_decoder(typmod: int, context: Context) -> Decoder:
     return lambda data: parse_float8(str(data, "utf-8"))
 
 
-def _float8_send(value: float, context: Context) -> bytes:
-    return _FLOAT8.pack(value)
-
-
-def _float4_send(value: float, context: Context) -> bytes:
-    return _FLOAT4.pack(value)
-
-
 BEHAVIORS: dict[int, TypeBehavior] = {
-    oids.FLOAT4: TypeBehavior(
-        _float4_input,
-        _float4_output,
-        _receive(_FLOAT4),
-        _float4_send,
-        text_encoder=_float4_text_encoder,
-        binary_encoder=lambda context: _FLOAT4.pack,
-        sort_key=float_key,
-        hash_key=float_hash_key,
-    ),
-    oids.FLOAT8: TypeBehavior(
-        _float8_input,
-        _float8_output,
-        _receive(_FLOAT8),
-        _float8_send,
-        text_encoder=_float8_text_encoder,
-        binary_encoder=lambda context: _FLOAT8.pack,
-        text_decoder=_float8_text_decoder,
-        sort_key=float_key,
-        hash_key=float_hash_key,
-    ),
+    oids.FLOAT4: _behavior(_FLOAT4, parse_float4, format_float4),
+    oids.FLOAT8: replace(_behavior(_FLOAT8, parse_float8, format_float8), text_decoder=_float8_text_decoder),
 }

@@ -13,7 +13,13 @@ from collections.abc import Callable
 
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary, out_of_range
+from frontend.types.interface import (
+    Encoder,
+    TypeBehavior,
+    check_length,
+    invalid_syntax,
+    out_of_range,
+)
 
 _INTEGER = re.compile(
     r"[ \t\n\v\f\r]*([+-]?)"
@@ -78,18 +84,6 @@ def _integer(type_name: str, code: str, low: int, high: int) -> TypeBehavior:
     packer = struct.Struct(">" + code)
     size, pack, unpack = packer.size, packer.pack, packer.unpack
 
-    def input_value(text: str, typmod: int, context: Context) -> int:
-        return parse_integer(text, type_name, low, high)
-
-    def output_value(value: int, context: Context) -> str:
-        return str(value)
-
-    def receive(data: bytes, typmod: int, context: Context) -> int:
-        return decode_binary(data)
-
-    def send(value: int, context: Context) -> bytes:
-        return pack(value)
-
     def decode_text(data: bytes) -> int:
         try:
             value = int(data)
@@ -103,31 +97,21 @@ def _integer(type_name: str, code: str, low: int, high: int) -> TypeBehavior:
 
     def decode_binary(data: bytes) -> int:
         if len(data) != size:
-            raise malformed_binary("insufficient data left in message" if len(data) < size else _EXCESS)
+            check_length(data, size)
         return unpack(data)[0]  # type: ignore[no-any-return]
 
     SURE_BYTES[decode_binary] = size
 
     return TypeBehavior(
-        input_value,
-        output_value,
-        receive,
-        send,
+        lambda text, typmod, context: parse_integer(text, type_name, low, high),
+        lambda value, context: str(value),
+        lambda data, typmod, context: decode_binary(data),
+        lambda value, context: pack(value),
         text_encoder=_encode_text,
         binary_encoder=lambda context: pack,
-        text_decoder=_constant(decode_text),
-        binary_decoder=_constant(decode_binary),
+        text_decoder=lambda typmod, context: decode_text,
+        binary_decoder=lambda typmod, context: decode_binary,
     )
-
-
-_EXCESS = "incorrect binary data format"
-
-
-def _constant(decoder: Decoder) -> Callable[[int, Context], Decoder]:
-    def make(typmod: int, context: Context) -> Decoder:
-        return decoder
-
-    return make
 
 
 def _unsigned(type_name: str, bits: int) -> TypeBehavior:
@@ -135,21 +119,13 @@ def _unsigned(type_name: str, bits: int) -> TypeBehavior:
     packer = struct.Struct(">I" if bits == 32 else ">Q")
     mask = (1 << bits) - 1
 
-    def input_value(text: str, typmod: int, context: Context) -> int:
-        return parse_unsigned(text, type_name, bits)
-
-    def output_value(value: int, context: Context) -> str:
-        return str(value)
-
-    def receive(data: bytes, typmod: int, context: Context) -> int:
-        if len(data) != packer.size:
-            raise malformed_binary("insufficient data left in message" if len(data) < packer.size else _EXCESS)
-        return packer.unpack(data)[0]  # type: ignore[no-any-return]
-
-    def send(value: int, context: Context) -> bytes:
-        return packer.pack(value & mask)
-
-    return TypeBehavior(input_value, output_value, receive, send, text_encoder=_encode_text)
+    return TypeBehavior(
+        lambda text, typmod, context: parse_unsigned(text, type_name, bits),
+        lambda value, context: str(value),
+        lambda data, typmod, context: packer.unpack(check_length(data, packer.size))[0],
+        lambda value, context: packer.pack(value & mask),
+        text_encoder=_encode_text,
+    )
 
 
 _UNSIGNED = re.compile(r"[ \t\n\v\f\r]*([+-]?)(0[xX][0-9a-fA-F]+|[0-9]+)[ \t\n\v\f\r]*\Z")

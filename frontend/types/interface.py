@@ -50,6 +50,20 @@ def malformed_binary(what: str = "incorrect binary data format") -> SqlError:
     return SqlError("08P01" if what.startswith("insufficient") else "22P03", what)
 
 
+def check_length(data: bytes, size_bytes: int) -> bytes:
+    """Return the binary form of a value, or raise PostgreSQL's error if it does not have this size."""
+    if len(data) != size_bytes:
+        raise malformed_binary("insufficient data left in message") if len(data) < size_bytes else malformed_binary()
+    return data
+
+
+def skip_space(text: str, place: int) -> int:
+    """Return the offset of the first character at or after `place` that is not white space."""
+    while place < len(text) and text[place] in " \t\n\v\f\r":
+        place += 1
+    return place
+
+
 class BinaryReader:
     """Reads the fields of a value in binary format. Raises 08P01 if the data ends early."""
 
@@ -105,3 +119,20 @@ class TypeBehavior:
     sort_key: Callable[[Any], Any] | None = None
     hash_key: Callable[[Any], Any] | None = None
     check_null: Callable[[Context], Any] = accept_null
+
+
+def simple_behavior(
+    parse: Callable[[str], Any], write: Callable[[Any], str], decode: Decoder, encode: Encoder
+) -> TypeBehavior:
+    """Return the behavior of a type whose text and binary forms depend on neither a modifier nor the session.
+
+    Pass `str` as `write` only if the values are strings.
+    """
+    return TypeBehavior(
+        lambda text, typmod, context: parse(text),
+        lambda value, context: write(value),
+        lambda data, typmod, context: decode(data),
+        lambda value, context: encode(value),
+        text_encoder=(lambda context: str.encode) if write is str else None,
+        binary_encoder=lambda context: encode,
+    )

@@ -27,30 +27,27 @@ from frontend.types.datetime import (
 from frontend.types.datetime_input import FIELDS_MAX, invalid_datetime, is_known_word
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 
-_UNITS: dict[str, str] = {
-    word: unit
-    for unit, words in {
-        "microsecond": "us usec usecond useconds usecs microsecon",
-        "millisecond": "ms msec msecond mseconds msecs millisecon",
-        "second": "s sec second seconds secs",
-        "minute": "m min mins minute minutes",
-        "hour": "h hour hours hr hrs",
-        "day": "d day days",
-        "week": "w week weeks",
-        "month": "mon mons month months",
-        "year": "y year years yr yrs",
-        "decade": "dec decade decades decs",
-        "century": "c cent centuries century",
-        "millennium": "mil mils millennia millennium",
-    }.items()
-    for word in words.split()
+UNIT_WORDS = {
+    "microsecond": "us usec usecond useconds usecs microsecon",
+    "millisecond": "ms msec msecond mseconds msecs millisecon",
+    "second": "s sec second seconds secs",
+    "minute": "m min mins minute minutes",
+    "hour": "h hour hours hr hrs",
+    "day": "d day days",
+    "week": "w week weeks",
+    "month": "mon mons month months",
+    "year": "y year years yr yrs",
+    "decade": "dec decade decades decs",
+    "century": "c cent centuries century",
+    "millennium": "mil mils millennia millennium",
 }
+_UNITS = {word: unit for unit, words in UNIT_WORDS.items() for word in words.split()}
 _TOKEN_LENGTH_MAX = 10
 _CHARACTERS_MAX = 255
 """The buffer size for all fields of an input, each with a terminating NUL."""
 _DESIGNATED_MAX = 1e15
 _SECONDS = ("second", "millisecond", "microsecond")
-_CLOCK_UNITS = {
+CLOCK_UNITS = {
     "hour": MICROSECONDS_PER_HOUR,
     "minute": MICROSECONDS_PER_MINUTE,
     "second": MICROSECONDS_PER_SECOND,
@@ -115,9 +112,9 @@ class _Parts:
         """Add `whole + fraction` of the given unit. `fraction` has the same sign as the number."""
         if not -(2**63) <= whole < 2**63:
             raise _RangeError
-        if unit in _CLOCK_UNITS:
-            self.microseconds += whole * _CLOCK_UNITS[unit]
-            self.add_fraction_of(fraction, _CLOCK_UNITS[unit])
+        if unit in CLOCK_UNITS:
+            self.microseconds += whole * CLOCK_UNITS[unit]
+            self.add_fraction_of(fraction, CLOCK_UNITS[unit])
         elif unit in _DAYS_IN:
             self.days += whole * _DAYS_IN[unit]
             self.add_days(fraction * _DAYS_IN[unit])
@@ -271,26 +268,11 @@ def _clock(field: str, fields_range: int) -> int:
     if minute > 59 or seconds > 60:
         raise _RangeError
     microseconds = round(float("0." + fraction) * MICROSECONDS_PER_SECOND) if fraction else 0
-    return (
-        hour * MICROSECONDS_PER_HOUR
-        + minute * MICROSECONDS_PER_MINUTE
-        + seconds * MICROSECONDS_PER_SECOND
-        + microseconds
-    )
+    return ((hour * 60 + minute) * 60 + seconds) * MICROSECONDS_PER_SECOND + microseconds
 
 
 def _unit_of_range(fields_range: int) -> str:
-    if fields_range == YEAR:
-        return "year"
-    if fields_range in (MONTH, YEAR | MONTH):
-        return "month"
-    if fields_range == DAY:
-        return "day"
-    if fields_range in (HOUR, DAY | HOUR):
-        return "hour"
-    if fields_range in (MINUTE, HOUR | MINUTE, DAY | HOUR | MINUTE):
-        return "minute"
-    return "second"
+    return _RANGE_NAMES.get(fields_range, "second").rpartition(" ")[2]
 
 
 def _parse_iso(body: str) -> Interval:
@@ -298,29 +280,20 @@ def _parse_iso(body: str) -> Interval:
     if not date and not marker:
         raise _FormatError
     parts = _Parts()
-    if re.search(r"[a-z]", date):
-        _designators(parts, date, {"y": "year", "m": "month", "w": "week", "d": "day"})
-    elif date:
-        match = re.match(r"([+-]?\d+)(?:-([+-]?\d+)(?:-([+-]?\d+(?:\.\d+)?))?)?\Z", date)
-        basic = re.match(r"(\d{4})(\d{2})(\d{2})\Z", date)
-        match = basic or match
-        if match is None:
-            raise _FormatError
-        for unit, number in zip(("year", "month", "day"), match.groups(), strict=True):
-            if number:
+    for text, units, basic, extended in (
+        (
+            date,
+            ("year", "month", "day", "week"),
+            r"(\d{4})(\d\d)(\d\d)",
+            r"([+-]?\d+)(?:-([+-]?\d+)(?:-([+-]?\d+(?:\.\d+)?))?)?",
+        ),
+        (time, ("hour", "minute", "second"), r"(\d\d)(\d\d)(\d\d)", r"([+-]?\d+)(?::(\d+)(?::(\d+(?:\.\d*)?))?)?"),
+    ):
+        if match := re.fullmatch(basic, text) or re.fullmatch(extended, text):
+            for unit, number in zip(units, filter(None, match.groups()), strict=False):
                 parts.add(unit, *_designated_number(number))
-    if time:
-        if re.search(r"[a-z]", time):
-            _designators(parts, time, {"h": "hour", "m": "minute", "s": "second"})
         else:
-            match = re.match(r"([+-]?\d+)(?::(\d+)(?::(\d+(?:\.\d*)?))?)?\Z", time)
-            basic = re.match(r"(\d{2})(\d{2})(\d{2})\Z", time)
-            match = basic or match
-            if match is None:
-                raise _FormatError
-            for unit, number in zip(("hour", "minute", "second"), match.groups(), strict=True):
-                if number:
-                    parts.add(unit, *_designated_number(number))
+            _designators(parts, text, {unit[0]: unit for unit in units})
     return parts.finish(False)
 
 

@@ -11,14 +11,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import joined
 from frontend.types import oids
 from frontend.types.characters import decode_utf8
-from frontend.types.interface import Encoder, TypeBehavior, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary, simple_behavior
 from frontend.types.numeric import format_numeric, parse_numeric
 
 _DEPTH_MAX = 6000
@@ -235,13 +235,9 @@ class _Checker:
             if high is not None:
                 raise self.error("Unicode high surrogate must not follow a high surrogate.")
             return code
-        if 0xDC00 <= code < 0xE000:
-            if high is None:
-                raise self.error("Unicode low surrogate must follow a high surrogate.")
-            return None
-        if high is not None:
+        if (0xDC00 <= code < 0xE000) != (high is not None):
             raise self.error("Unicode low surrogate must follow a high surrogate.")
-        if code == 0 and self.binary:
+        if code == 0:
             raise self.error("\\u0000 cannot be converted to text.", "22P05", "unsupported Unicode escape sequence")
         return None
 
@@ -327,7 +323,7 @@ def _key(value: Any, string_key: Callable[[str], Any]) -> tuple[Any, ...]:
     return _ARRAY, len(value), tuple(_key(item, string_key) for item in value)
 
 
-def _json_input(text: str, typmod: int, context: Context) -> str:
+def _json_input(text: str) -> str:
     check_json(text)
     return text
 
@@ -364,21 +360,7 @@ def _repeats_key(text: str) -> bool:
     return False
 
 
-def _jsonb_input(text: str, typmod: int, context: Context) -> str:
-    return canonical_jsonb(text)
-
-
-def _output(value: str, context: Context) -> str:
-    return value
-
-
-def _json_receive(data: bytes, typmod: int, context: Context) -> str:
-    text = decode_utf8(data)
-    check_json(text)
-    return text
-
-
-def _jsonb_receive(data: bytes, typmod: int, context: Context) -> str:
+def _jsonb_receive(data: bytes) -> str:
     if not data:
         raise malformed_binary("insufficient data left in message")
     if data[0] != 1:
@@ -386,26 +368,10 @@ def _jsonb_receive(data: bytes, typmod: int, context: Context) -> str:
     return canonical_jsonb(decode_utf8(data[1:]))
 
 
-def _json_send(value: str, context: Context) -> bytes:
-    return value.encode()
-
-
-def _jsonb_send(value: str, context: Context) -> bytes:
-    return b"\x01" + value.encode()
-
-
-def _text_encoder(context: Context) -> Encoder:
-    return str.encode
-
-
 BEHAVIORS: dict[int, TypeBehavior] = {
-    oids.JSON: TypeBehavior(_json_input, _output, _json_receive, _json_send, text_encoder=_text_encoder),
-    oids.JSONB: TypeBehavior(
-        _jsonb_input,
-        _output,
-        _jsonb_receive,
-        _jsonb_send,
-        text_encoder=_text_encoder,
+    oids.JSON: simple_behavior(_json_input, str, lambda data: _json_input(decode_utf8(data)), str.encode),
+    oids.JSONB: replace(
+        simple_behavior(canonical_jsonb, str, _jsonb_receive, lambda value: b"\x01" + value.encode()),
         sort_key=jsonb_key,
         hash_key=jsonb_key,
     ),

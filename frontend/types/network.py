@@ -11,14 +11,15 @@ no bits set to the right of the mask. A MAC address is its 6 or 8 bytes.
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
+from functools import partial
 from string import hexdigits
-from typing import Any, Literal
+from typing import Literal
 
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import saturating_int
-from frontend.types.interface import TypeBehavior, invalid_syntax, malformed_binary
+from frontend.types.interface import TypeBehavior, check_length, invalid_syntax, malformed_binary, simple_behavior
 
 _WIDTHS = {4: 4, 6: 16}  # Address size in bytes, by family.
 _WIRE_FAMILIES = {4: 2, 6: 3}
@@ -210,10 +211,7 @@ def _receive(data: bytes, kind: Literal["inet", "cidr"]) -> bytes:
         raise SqlError("22P03", f'invalid bits in external "{kind}" value')
     if width != expected:
         raise SqlError("22P03", f'invalid length in external "{kind}" value')
-    if len(address) != expected:
-        raise malformed_binary(
-            "insufficient data left in message" if len(address) < expected else "incorrect binary data format"
-        )
+    check_length(address, expected)
     if kind == "cidr" and masked(address, length) != address:
         raise SqlError("22P03", 'invalid external "cidr" value', detail="Value has bits set to right of mask.")
     return pack(address, length)
@@ -259,57 +257,19 @@ def widen_mac(value: bytes) -> bytes:
     return value if len(value) == 8 else value[:3] + b"\xff\xfe" + value[3:]
 
 
-def _mac_receive(data: bytes) -> bytes:
-    if len(data) != 6:
-        raise malformed_binary("insufficient data left in message" if len(data) < 6 else "incorrect binary data format")
-    return data
-
-
 def _mac8_receive(data: bytes) -> bytes:
-    if len(data) not in (6, 8):
-        raise malformed_binary("insufficient data left in message" if len(data) < 8 else "incorrect binary data format")
-    return widen_mac(data)
+    return widen_mac(data) if len(data) == 6 else check_length(data, 8)
 
 
-def _mac_output(value: bytes, context: Context) -> str:
-    return value.hex(":")
-
-
-def _mac_send(value: bytes, context: Context) -> bytes:
-    return value
-
-
-def _inet(text: str, typmod: int, context: Context) -> Any:
-    return parse(text, "inet")
-
-
-def _cidr(text: str, typmod: int, context: Context) -> Any:
-    return parse(text, "cidr")
+def _address(kind: Literal["inet", "cidr"], write: Callable[[bytes], str]) -> TypeBehavior:
+    return simple_behavior(
+        partial(parse, kind=kind), write, partial(_receive, kind=kind), partial(_send, is_cidr=kind == "cidr")
+    )
 
 
 BEHAVIORS: dict[int, TypeBehavior] = {
-    oids.INET: TypeBehavior(
-        _inet,
-        lambda value, context: inet_text(value),
-        lambda data, typmod, context: _receive(data, "inet"),
-        lambda value, context: _send(value, False),
-    ),
-    oids.CIDR: TypeBehavior(
-        _cidr,
-        lambda value, context: full_text(value),
-        lambda data, typmod, context: _receive(data, "cidr"),
-        lambda value, context: _send(value, True),
-    ),
-    oids.MACADDR: TypeBehavior(
-        lambda text, typmod, context: parse_mac(text),
-        _mac_output,
-        lambda data, typmod, context: _mac_receive(data),
-        _mac_send,
-    ),
-    oids.MACADDR8: TypeBehavior(
-        lambda text, typmod, context: parse_mac8(text),
-        _mac_output,
-        lambda data, typmod, context: _mac8_receive(data),
-        _mac_send,
-    ),
+    oids.INET: _address("inet", inet_text),
+    oids.CIDR: _address("cidr", full_text),
+    oids.MACADDR: simple_behavior(parse_mac, lambda value: value.hex(":"), lambda data: check_length(data, 6), bytes),
+    oids.MACADDR8: simple_behavior(parse_mac8, lambda value: value.hex(":"), _mac8_receive, bytes),
 }

@@ -23,7 +23,7 @@ from frontend.evaluation.large_values import call_costly
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
 from frontend.types.integers import saturating_int
-from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary
+from frontend.types.interface import Decoder, TypeBehavior, check_length, invalid_syntax, malformed_binary
 
 EXACT = decimal.Context(
     prec=400_000,
@@ -267,10 +267,7 @@ def _decode_binary(data: bytes) -> Decimal:
     if len(data) < 8:
         raise malformed_binary("insufficient data left in message")
     count, weight, sign, scale = struct.unpack_from(">HhHH", data)
-    if len(data) < 8 + 2 * count:
-        raise malformed_binary("insufficient data left in message")
-    if len(data) > 8 + 2 * count:
-        raise malformed_binary()
+    check_length(data, 8 + 2 * count)
     if sign not in (0, 0x4000, 0xC000, 0xD000, 0xF000):
         raise malformed_binary('invalid sign in external "numeric" value')
     if scale & ~0x3FFF:
@@ -317,26 +314,6 @@ def _input(text: str, typmod: int, context: Context) -> Decimal:
     return numeric_typmod(value, typmod, False) if typmod >= _HEADER else value
 
 
-def _output(value: Decimal, context: Context) -> str:
-    return format(value, "f")
-
-
-def _receive(data: bytes, typmod: int, context: Context) -> Decimal:
-    return numeric_typmod(_decode_binary(data), typmod, False)
-
-
-def _send(value: Decimal, context: Context) -> bytes:
-    return _encode_binary(value)
-
-
-def _text_encoder(context: Context) -> Encoder:
-    return _encode_text
-
-
-def _binary_encoder(context: Context) -> Encoder:
-    return _encode_binary
-
-
 _FAST = re.compile(rb"-?[0-9]{1,50}(?:\.[0-9]{1,50})?\Z")
 
 
@@ -356,14 +333,14 @@ def _text_decoder(typmod: int, context: Context) -> Decoder:
 BEHAVIORS: dict[int, TypeBehavior] = {
     oids.NUMERIC: TypeBehavior(
         _input,
-        _output,
-        _receive,
-        _send,
+        lambda value, context: format(value, "f"),
+        lambda data, typmod, context: numeric_typmod(_decode_binary(data), typmod, False),
+        lambda value, context: _encode_binary(value),
         apply_typmod=numeric_typmod,
         typmod_in=_typmod_in,
         typmod_out=_typmod_out,
-        text_encoder=_text_encoder,
-        binary_encoder=_binary_encoder,
+        text_encoder=lambda context: _encode_text,
+        binary_encoder=lambda context: _encode_binary,
         text_decoder=_text_decoder,
         sort_key=numeric_key,
         hash_key=numeric_hash_key,

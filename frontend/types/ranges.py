@@ -27,7 +27,7 @@ from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.datetime import DATE_END, DATE_INFINITY, DATE_NEGATIVE_INFINITY, date_out_of_range
 from frontend.types.floats import float_key
-from frontend.types.interface import TypeBehavior, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary, skip_space
 from frontend.types.numeric import numeric_key
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, Range
@@ -306,10 +306,10 @@ def parse_range(text: str) -> tuple[str | None, str | None, str]:
         return EMPTY
     if body[:1] not in ("[", "("):
         raise _malformed("range", text, "Missing left parenthesis or bracket.")
-    lower, place = _parse_bound(text, body, 1)
+    lower, place = read_field("range", text, body, 1, ",)]")
     if body[place] != ",":
         raise _malformed("range", text, "Missing comma after lower bound.")
-    upper, place = _parse_bound(text, body, place + 1)
+    upper, place = read_field("range", text, body, place + 1, ",)]")
     if body[place] == ",":
         raise _malformed("range", text, "Too many commas.")
     if place + 1 < len(body):
@@ -317,14 +317,17 @@ def parse_range(text: str) -> tuple[str | None, str | None, str]:
     return lower, upper, body[0] + body[place]
 
 
-def _parse_bound(text: str, body: str, start: int) -> tuple[str | None, int]:
-    """Parse one bound and return (its text or None if omitted, offset of the comma or bracket that ends it)."""
+def read_field(kind: str, text: str, body: str, start: int, delimiters: str) -> tuple[str | None, int]:
+    """Return the range bound or record field at `body[start]` (None if it is absent), and its delimiter's offset.
+
+    `kind` and `text` describe the literal in errors.
+    """
     parts: list[str] = []
     place = start
     quoted = False
     while place < len(body):
         character = body[place]
-        if character in ",)]" and not quoted:
+        if character in delimiters and not quoted:
             return "".join(parts) if place > start else None, place
         place += 1
         if character == '"':
@@ -340,7 +343,7 @@ def _parse_bound(text: str, body: str, start: int) -> tuple[str | None, int]:
             place += 1
         else:
             parts.append(character)
-    raise _malformed("range", text, "Unexpected end of input.")
+    raise _malformed(kind, text, "Unexpected end of input.")
 
 
 def format_range(value: Range, output: Callable[[Any], str]) -> str:
@@ -368,10 +371,10 @@ def split_multirange(text: str) -> Iterator[str]:
     def refuse(detail: str) -> NoReturn:
         raise _malformed("multirange", text, detail)
 
-    place = _skip(text, 0)
+    place = skip_space(text, 0)
     if text[place : place + 1] != "{":
         refuse("Missing left brace.")
-    place = _skip(text, place + 1)
+    place = skip_space(text, place + 1)
     if text[place : place + 1] != "}":
         while True:
             if text[place : place + 1] in ("[", "("):
@@ -383,20 +386,14 @@ def split_multirange(text: str) -> Iterator[str]:
                 end = place + len(_EMPTY_WORD)
             else:
                 refuse("Expected range start." if place < len(text) else "Unexpected end of input.")
-            place = _skip(text, end)
+            place = skip_space(text, end)
             if text[place : place + 1] == "}":
                 break
             if text[place : place + 1] != ",":
                 refuse("Expected comma or end of multirange." if place < len(text) else "Unexpected end of input.")
-            place = _skip(text, place + 1)
-    if _skip(text, place + 1) < len(text):
+            place = skip_space(text, place + 1)
+    if skip_space(text, place + 1) < len(text):
         refuse("Junk after closing right brace.")
-
-
-def _skip(text: str, place: int) -> int:
-    while place < len(text) and text[place] in _WHITESPACE:
-        place += 1
-    return place
 
 
 def _end_of_range(text: str, place: int) -> int:

@@ -19,7 +19,8 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.types import oids, tsquery, tsvector
-from frontend.types.characters import char_to_byte
+from frontend.types.arrays import vector_key
+from frontend.types.characters import bpchar_key, char_to_byte
 from frontend.types.datetime import (
     DATE_INFINITY,
     DATE_NEGATIVE_INFINITY,
@@ -48,30 +49,13 @@ OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
 _PYTHON = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
 _PATTERN_OPERATORS = {"~<~": "<", "~<=~": "<=", "~>~": ">", "~>=~": ">="}
 
-# Types in the same group are compared with Python's own operators.
-_PLAIN_GROUPS: tuple[frozenset[int], ...] = (
-    frozenset({oids.INT2, oids.INT4, oids.INT8}),
-    frozenset({oids.OID}),
-    frozenset({oids.BOOL}),
-    frozenset({oids.TEXT, oids.NAME}),
-    frozenset({oids.BYTEA}),
-    frozenset({oids.DATE}),
-    frozenset({oids.TIME}),
-    frozenset({oids.TIMESTAMP}),
-    frozenset({oids.TIMESTAMPTZ}),
-    frozenset({oids.UUID}),
-    frozenset({oids.INET}),
-    frozenset({oids.BIT}),
-    frozenset({oids.VARBIT}),
-    frozenset({oids.MACADDR}),
-    frozenset({oids.MACADDR8}),
-    frozenset({oids.PG_LSN}),
-    frozenset({oids.XID8}),
-    frozenset({oids.XID, oids.INT4}),
-    frozenset({oids.CID}),
-    frozenset({oids.TID}),
-    frozenset({oids.ANYENUM}),
-)
+# These types are compared with Python's own operators: each with itself, and those of a group with each other.
+_PLAIN_TYPES = (
+    oids.OID, oids.BOOL, oids.BYTEA, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.UUID, oids.INET,
+    oids.BIT, oids.VARBIT, oids.MACADDR, oids.MACADDR8, oids.PG_LSN, oids.XID8, oids.CID, oids.TID, oids.ANYENUM,
+)  # fmt: skip
+_PLAIN_GROUPS = [{oids.INT2, oids.INT4, oids.INT8}, {oids.TEXT, oids.NAME}, {oids.XID, oids.INT4}]
+_PLAIN_GROUPS += [{oid} for oid in _PLAIN_TYPES]
 _FLOATS = frozenset({oids.FLOAT4, oids.FLOAT8})
 _FLOAT_TEMPLATES = {
     "=": "({0} == {1} or ({0} != {0} and {1} != {1}))",
@@ -83,25 +67,17 @@ _FLOAT_TEMPLATES = {
 }
 
 
-def _strip(value: str) -> str:
-    return value.rstrip(" ")
-
-
-def _vector_key(value: list[int]) -> tuple[int, list[int]]:
-    return len(value), value
-
-
 # Types whose values are compared by a sort key.
 _KEYS: dict[int, Callable[[Any], Any]] = {
     oids.FLOAT4: float_key,
     oids.FLOAT8: float_key,
     oids.NUMERIC: numeric_key,
-    oids.BPCHAR: _strip,
+    oids.BPCHAR: bpchar_key,
     oids.CHAR: char_to_byte,
     oids.INTERVAL: interval_key,
     oids.TIMETZ: timetz_key,
     oids.JSONB: jsonb_key,
-    oids.OIDVECTOR: _vector_key,
+    oids.OIDVECTOR: vector_key,
     oids.TSVECTOR: tsvector.sort_key,
     oids.TSQUERY: tsquery.sort_key,
 }
@@ -182,7 +158,7 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
             scalar(name, inline="numeric_compare({0}, {1})", names={"numeric_compare": function})(function)
     elif pair == {oids.BPCHAR}:
         template = f'({{0}}.rstrip(" ") {_PYTHON[symbol]} {{1}}.rstrip(" "))'
-        scalar(name, inline=template)(_by_key(compare, _strip))
+        scalar(name, inline=template)(_by_key(compare, bpchar_key))
     elif left == right and left in _KEYS:
         scalar(name)(_by_key(compare, _KEYS[left]))
     elif pair <= _DATETIME_TYPES:
@@ -328,11 +304,7 @@ _register_operators()
 _register_others()
 
 
-@scalar("booland_statefunc(bool,bool)")
-def booland(left: bool, right: bool) -> bool:
-    return left and right
+scalar("booland_statefunc(bool,bool)")(operator.and_)
 
 
-@scalar("boolor_statefunc(bool,bool)")
-def boolor(left: bool, right: bool) -> bool:
-    return left or right
+scalar("boolor_statefunc(bool,bool)")(operator.or_)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import ROUND_HALF_UP, Decimal
+from functools import partial
 from typing import Any
 
-from frontend.builtin.registry import SCALARS, scalar
+from frontend.builtin.registry import SCALARS, scalar, unchanged
 from frontend.errors import SqlError
+from frontend.sql.functions.json.json_scanning import kind_of
 from frontend.sql.functions.numeric.numbers import numeric_to_float4, numeric_to_float8
 from frontend.types.characters import (
     bpchar_typmod,
@@ -17,7 +19,6 @@ from frontend.types.characters import (
     truncate_name,
     varchar_typmod,
 )
-from frontend.types.json_types import JsonNumber, parse_json
 from frontend.types.numeric import EXACT, numeric_typmod, parse_numeric
 
 
@@ -31,11 +32,7 @@ def bpchar_to_text(value: str) -> str:
     return value.rstrip(" ")
 
 
-def _same_text(value: str) -> str:
-    return value
-
-
-scalar("text(name)", "varchar(name)", "bpchar(name)", "text(char)", "bpchar(char)", inline="{0}")(_same_text)
+scalar("text(name)", "varchar(name)", "bpchar(name)", "text(char)", "bpchar(char)", inline="{0}")(unchanged)
 scalar("name(text)", "name(varchar)")(truncate_name)
 scalar("char(text)")(char_from_text)
 
@@ -70,58 +67,27 @@ def fit_numeric(value: Decimal, typmod: int) -> Decimal:
 # jsonb
 
 
-def _kind(value: Any) -> str:
-    if isinstance(value, JsonNumber):
-        return "numeric"
-    if isinstance(value, str):
-        return "string"
-    if isinstance(value, bool):
-        return "boolean"
-    return "null" if value is None else "object" if isinstance(value, dict) else "array"
-
-
-def _number(text: str, type_name: str) -> Decimal:
-    value = parse_json(text)
-    if not isinstance(value, JsonNumber):
-        raise SqlError("22023", f"cannot cast jsonb {_kind(value)} to type {type_name}")
-    return parse_numeric(value)
+def _scalar(text: str, wanted: str, type_name: str) -> str:
+    """Return the text of a jsonb value that is cast to `type_name`, or raise 22023 if its kind is not `wanted`."""
+    if (kind := kind_of(text)) != wanted:
+        raise SqlError("22023", f"cannot cast jsonb {'numeric' if kind == 'number' else kind} to type {type_name}")
+    return text
 
 
 @scalar("bool(jsonb)")
 def jsonb_to_bool(text: str) -> bool:
-    value = parse_json(text)
-    if not isinstance(value, bool):
-        raise SqlError("22023", f"cannot cast jsonb {_kind(value)} to type boolean")
-    return value
+    return _scalar(text, "boolean", "boolean") == "true"
 
 
-@scalar("numeric(jsonb)")
-def jsonb_to_numeric(text: str) -> Decimal:
-    return _number(text, "numeric")
+def _jsonb_to_number(convert: Callable[[Decimal], Any], type_name: str, text: str) -> Any:
+    return convert(parse_numeric(_scalar(text, "number", type_name)))
 
 
-@scalar("float8(jsonb)")
-def jsonb_to_float8(text: str) -> float:
-    return numeric_to_float8(_number(text, "double precision"))
-
-
-@scalar("float4(jsonb)")
-def jsonb_to_float4(text: str) -> float:
-    return numeric_to_float4(_number(text, "real"))
-
-
-def _jsonb_to_integer(width: int, type_name: str) -> Callable[[str], int]:
-    convert = SCALARS[f"int{width}(numeric)"].call
-
-    def converted(text: str) -> int:
-        value: int = convert(_number(text, type_name))
-        return value
-
-    return converted
-
-
-for _width, _type_name in ((2, "smallint"), (4, "integer"), (8, "bigint")):
-    scalar(f"int{_width}(jsonb)")(_jsonb_to_integer(_width, _type_name))
+scalar("numeric(jsonb)")(partial(_jsonb_to_number, unchanged, "numeric"))
+scalar("float8(jsonb)")(partial(_jsonb_to_number, numeric_to_float8, "double precision"))
+scalar("float4(jsonb)")(partial(_jsonb_to_number, numeric_to_float4, "real"))
+for _type, _type_name in (("int2", "smallint"), ("int4", "integer"), ("int8", "bigint")):
+    scalar(f"{_type}(jsonb)")(partial(_jsonb_to_number, SCALARS[f"{_type}(numeric)"].call, _type_name))
 
 
 # pg_lsn
@@ -141,16 +107,11 @@ def position_difference(left: int, right: int) -> Decimal:
     return Decimal(left - right)
 
 
-@scalar("pg_lsn_pli(pg_lsn,numeric)")
+@scalar("pg_lsn_pli(pg_lsn,numeric)", commuted="numeric_pl_pg_lsn(numeric,pg_lsn)")
 def position_plus(position: int, distance: Decimal) -> int:
     if distance.is_nan():
         raise SqlError("0A000", "cannot add NaN to pg_lsn")
     return _position(EXACT.add(Decimal(position), distance))
-
-
-@scalar("numeric_pl_pg_lsn(numeric,pg_lsn)")
-def plus_position(distance: Decimal, position: int) -> int:
-    return position_plus(position, distance)
 
 
 @scalar("pg_lsn_mii(pg_lsn,numeric)")

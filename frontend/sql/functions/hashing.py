@@ -62,12 +62,7 @@ def _hash(data: bytes, seed: int = 0) -> tuple[int, int]:
     return _final(a, b, c)
 
 
-def _hash_word(word: int) -> tuple[int, int]:
-    start = (_GOLDEN + 4 + _PERTURBATION) & _MASK
-    return _final((start + word) & _MASK, start, start)
-
-
-def _hash_word_extended(word: int, seed: int) -> tuple[int, int]:
+def _hash_word(word: int, seed: int = 0) -> tuple[int, int]:
     a = b = c = (_GOLDEN + 4 + _PERTURBATION) & _MASK
     if seed:
         a, b, c = _mix((a + (seed >> 32 & _MASK)) & _MASK, (b + (seed & _MASK)) & _MASK, c)
@@ -89,12 +84,13 @@ def _fold_bigint(value: int) -> int:
     return (value & _MASK) ^ (high if value >= 0 else ~high & _MASK)
 
 
+@scalar("hashmacaddrextended(macaddr,int8)", "hashmacaddr8extended(macaddr8,int8)")
 def hash_bytes_extended(data: bytes, seed: int) -> int:
     """Return PostgreSQL's 64-bit hash of a byte string, as a signed number."""
     return _int8(*_hash(data, seed & (1 << 64) - 1))
 
 
-@scalar("hashtext(text)")
+@scalar("hashtext(text)", "hashname(name)")
 def hash_text(text: str) -> int:
     return _int4(_hash(text.encode())[1])
 
@@ -124,19 +120,9 @@ def hash_mac(value: bytes) -> int:
     return _int4(_hash(value)[1])
 
 
-@scalar("hashmacaddrextended(macaddr,int8)", "hashmacaddr8extended(macaddr8,int8)")
-def hash_mac_extended(value: bytes, seed: int) -> int:
-    return _int8(*_hash(value, seed & (1 << 64) - 1))
-
-
 @scalar("hashbpchar(bpchar)")
 def hash_bpchar(text: str) -> int:
     return hash_text(text.rstrip(" "))
-
-
-@scalar("hashname(name)")
-def hash_name(text: str) -> int:
-    return hash_text(text)
 
 
 @scalar("hashint2(int2)", "hashint4(int4)", "hashoid(oid)")
@@ -146,7 +132,7 @@ def hash_integer(value: int) -> int:
 
 @scalar("hashint2extended(int2,int8)", "hashint4extended(int4,int8)", "hashoidextended(oid,int8)")
 def hash_integer_extended(value: int, seed: int) -> int:
-    return _int8(*_hash_word_extended(value & _MASK, seed & (1 << 64) - 1))
+    return _int8(*_hash_word(value & _MASK, seed & (1 << 64) - 1))
 
 
 @scalar("hashint8(int8)")
@@ -156,4 +142,4 @@ def hash_bigint(value: int) -> int:
 
 @scalar("hashint8extended(int8,int8)")
 def hash_bigint_extended(value: int, seed: int) -> int:
-    return _int8(*_hash_word_extended(_fold_bigint(value), seed & (1 << 64) - 1))
+    return _int8(*_hash_word(_fold_bigint(value), seed & (1 << 64) - 1))

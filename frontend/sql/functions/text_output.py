@@ -12,6 +12,7 @@ from typing import Any
 
 from frontend.evaluation.context import Context
 from frontend.types import oids
+from frontend.types.arrays import VECTOR_ELEMENTS
 from frontend.types.network import full_text
 from frontend.types.registry import type_by_oid
 
@@ -23,9 +24,7 @@ _PLAIN_INTEGERS = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID})
 
 def output_text(value: Any, oid: int, context: Context) -> str:
     """Convert a value to text with the output function of type `oid`."""
-    if oid in _PLAIN_TEXT:
-        return str(value)
-    if oid in _PLAIN_INTEGERS:
+    if oid in _PLAIN_TEXT or oid in _PLAIN_INTEGERS:
         return str(value)
     return type_by_oid(oid).output(value, context)
 
@@ -57,8 +56,4 @@ def types_for(arguments: Sequence[Any], argument_types: Sequence[int]) -> Sequen
 
 def element_type(oid: int) -> int:
     """Return the element type OID of an array type, including int2vector and oidvector."""
-    if oid == oids.INT2VECTOR:
-        return oids.INT2
-    if oid == oids.OIDVECTOR:
-        return oids.OID
-    return type_by_oid(oid).element
+    return VECTOR_ELEMENTS.get(oid) or type_by_oid(oid).element

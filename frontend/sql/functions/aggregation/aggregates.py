@@ -28,47 +28,31 @@ from functools import partial
 from math import isinf
 from typing import Any
 
-from frontend.builtin.registry import SCALARS, Accumulator, aggregate
+from frontend.builtin.registry import Accumulator, aggregate, unchanged
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import check_element_count, check_value_size
+from frontend.sql.functions.dates.datetime_arithmetic import interval_divide, interval_plus_interval
+from frontend.sql.functions.numeric.numbers import float_overflow, int8_checked
 from frontend.sql.functions.numeric.numeric_division import add_exactly, average, average_of_integers
-from frontend.types import oids
+from frontend.types.arrays import dimensions as dimensions_of
 from frontend.types.registry import sort_key
-
-INT8_MIN, INT8_MAX = -(2**63), 2**63 - 1
-
 
 # ── count ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@aggregate("regr_count(float8,float8)")
 @aggregate("count()", skips_null=False, inline=("0", "{s} += 1", "{s}"))
-class CountRows:
-    """count(*)."""
-
-    def __init__(self) -> None:
-        self.count = 0
-
-    def add(self) -> None:
-        self.count += 1
-
-    def remove(self) -> None:
-        self.count -= 1
-
-    def result(self) -> int:
-        return self.count
-
-
 @aggregate("count(any)", inline=("0", "{s} += 1", "{s}"))
-class CountValues:
+class Count:
     """count(expression): the number of rows in which the expression is not NULL."""
 
     def __init__(self) -> None:
         self.count = 0
 
-    def add(self, value: Any) -> None:
+    def add(self, *values: Any) -> None:
         self.count += 1
 
-    def remove(self, value: Any) -> None:
+    def remove(self, *values: Any) -> None:
         self.count -= 1
 
     def result(self) -> int:
@@ -79,10 +63,7 @@ class CountValues:
 
 
 def checked_bigint(value: int | None) -> int | None:
-    """Return `value` unchanged, or raise 22003 if it does not fit in int8."""
-    if value is not None and not INT8_MIN <= value <= INT8_MAX:
-        raise SqlError("22003", "bigint out of range")
-    return value
+    return None if value is None else int8_checked(value)
 
 
 class _IntegerSum:
@@ -199,54 +180,41 @@ def add_floats(left: float, right: float) -> float:
     """Return `left + right`. Raises 22003 if the sum of two finite numbers overflows."""
     total = left + right
     if isinf(total) and not isinf(left) and not isinf(right):
-        raise SqlError("22003", "value out of range: overflow")
+        raise float_overflow()
     return total
-
-
-@aggregate(
-    "sum(float8)",
-    inline=("None", "{s} = {0} if {s} is None else add_floats({s}, {0})", "{s}"),
-    names={"add_floats": add_floats},
-)
-class SumDouble:
-    """sum(float8)."""
-
-    def __init__(self) -> None:
-        self.total: float | None = None
-
-    def add(self, value: float) -> None:
-        self.total = value if self.total is None else add_floats(self.total, value)
-
-    def result(self) -> float | None:
-        return self.total
 
 
 _SINGLE = struct.Struct("<f")
 
 
-@aggregate("sum(float4)")
-class SumReal:
-    """sum(float4): rounded to single precision after every addition, as PostgreSQL does."""
+def _add_reals(left: float, right: float) -> float:
+    """Add in single precision, rounding after each step as PostgreSQL does."""
+    try:
+        return float(_SINGLE.unpack(_SINGLE.pack(left + right))[0])
+    except OverflowError:
+        raise float_overflow() from None
 
-    def __init__(self) -> None:
+
+class _FloatSum:
+    """A sum of floats. It has no `merge` or `remove`, because the result depends on the order of the additions."""
+
+    def __init__(self, plus: Callable[[float, float], float]) -> None:
+        self.plus = plus
         self.total: float | None = None
 
     def add(self, value: float) -> None:
-        if self.total is None:
-            self.total = value
-            return
-        total = self.total + value
-        try:
-            (self.total,) = _SINGLE.unpack(_SINGLE.pack(total))
-        except OverflowError:
-            raise SqlError("22003", "value out of range: overflow") from None
+        self.total = value if self.total is None else self.plus(self.total, value)
 
     def result(self) -> float | None:
         return self.total
 
 
-def _interval_add(left: Any, right: Any) -> Any:
-    return SCALARS["interval_pl(interval,interval)"].call(left, right)
+aggregate("sum(float4)")(partial(_FloatSum, _add_reals))
+aggregate(
+    "sum(float8)",
+    inline=("None", "{s} = {0} if {s} is None else add_floats({s}, {0})", "{s}"),
+    names={"add_floats": add_floats},
+)(partial(_FloatSum, add_floats))
 
 
 @aggregate("sum(interval)")
@@ -258,7 +226,7 @@ class SumInterval:
         self.count = 0
 
     def add(self, value: Any) -> None:
-        self.total = value if self.total is None else _interval_add(self.total, value)
+        self.total = value if self.total is None else interval_plus_interval(self.total, value)
         self.count += 1
 
     def result(self) -> Any:
@@ -270,7 +238,7 @@ class AverageInterval(SumInterval):
     """avg(interval)."""
 
     def result(self) -> Any:
-        return SCALARS["interval_div(interval,float8)"].call(self.total, float(self.count)) if self.count else None
+        return interval_divide(self.total, float(self.count)) if self.count else None
 
 
 # ── min, max, any_value ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -291,14 +259,7 @@ _PYTHON_ORDERS = (
     "inet",
     "tid",
 )
-_KEYED_ORDERS = {
-    "float4": oids.FLOAT4,
-    "float8": oids.FLOAT8,
-    "numeric": oids.NUMERIC,
-    "interval": oids.INTERVAL,
-    "timetz": oids.TIMETZ,
-    "bpchar": oids.BPCHAR,
-}
+_KEYED_ORDERS = ("float4", "float8", "numeric", "interval", "timetz", "bpchar", "anyarray")
 
 
 class _OneValue(ABC):
@@ -362,20 +323,12 @@ class KeyedExtreme(_OneValue):
             self.value, self.value_key = value, key
 
 
-def _same(value: Any) -> Any:
-    return value
+def _extreme(better: Callable[[Any, Any], bool], *, argument_types: tuple[int, ...], result_type: int) -> Accumulator:
+    return KeyedExtreme(sort_key(argument_types[0]) or unchanged, better)
 
 
-def _extreme(better: Callable[[Any, Any], bool]) -> Callable[..., Accumulator]:
-    def create(*, argument_types: tuple[int, ...], result_type: int) -> Accumulator:
-        return KeyedExtreme(sort_key(argument_types[0]) or _same, better)
-
-    return create
-
-
-for _type in (*_KEYED_ORDERS, "anyarray"):
-    aggregate(f"min({_type})", typed=True)(_extreme(operator.lt))
-    aggregate(f"max({_type})", typed=True)(_extreme(operator.gt))
+aggregate(*_signatures("min", _KEYED_ORDERS), typed=True)(partial(_extreme, operator.lt))
+aggregate(*_signatures("max", _KEYED_ORDERS), typed=True)(partial(_extreme, operator.gt))
 
 
 @aggregate("any_value(anyelement)", inline=("None", "{s} = {0} if {s} is None else {s}", "{s}"))
@@ -487,14 +440,6 @@ class ArrayOfValues:
         return list(self.values) if self.values else None
 
 
-def _dimensions(array: Any) -> list[int]:
-    result = []
-    while isinstance(array, list) and array:
-        result.append(len(array))
-        array = array[0]
-    return result
-
-
 @aggregate("array_agg(anyarray)", skips_null=False)
 class ArrayOfArrays:
     """array_agg over arrays, which must have the same shape. The result has one more dimension."""
@@ -506,7 +451,7 @@ class ArrayOfArrays:
     def add(self, value: list[Any] | None) -> None:
         if value is None:
             raise SqlError("22004", "cannot accumulate null arrays")
-        dimensions = _dimensions(value)
+        dimensions = dimensions_of(value)
         if not dimensions:
             raise SqlError("2202E", "cannot accumulate empty arrays")
         if self.dimensions is None:

@@ -15,8 +15,14 @@ from collections.abc import Callable
 from math import ceil, floor, isnan
 from typing import Any
 
-from frontend.builtin.registry import SCALARS, aggregate
+from frontend.builtin.registry import aggregate
 from frontend.errors import SqlError
+from frontend.sql.functions.dates.datetime_arithmetic import (
+    interval_minus_interval,
+    interval_multiply,
+    interval_plus_interval,
+)
+from frontend.types.arrays import map_elements
 from frontend.types.collators import Collator, order_key
 
 
@@ -43,14 +49,7 @@ def _results(values: list[Any], fractions: Any, compute: Callable[[float], Any])
         if not isinstance(fractions, list):
             _checked_fraction(fractions)
         return None
-    return _map_fractions(fractions, compute)
-
-
-def _map_fractions(fractions: Any, compute: Callable[[float], Any]) -> Any:
-    """Apply `compute` to a fraction or a possibly nested array of fractions. NULL elements stay NULL."""
-    if isinstance(fractions, list):
-        return [_map_fractions(element, compute) for element in fractions]
-    return None if fractions is None else compute(fractions)
+    return map_elements(compute, fractions) if isinstance(fractions, list) else compute(fractions)
 
 
 @aggregate("percentile_disc(float8,anyelement)", "percentile_disc(_float8,anyelement)")
@@ -93,9 +92,7 @@ class ContinuousInterval(_Continuous):
     """percentile_cont for intervals, using interval arithmetic to interpolate."""
 
     def _between(self, low: Any, high: Any, share: float) -> Any:
-        difference = SCALARS["interval_mi(interval,interval)"].call(high, low)
-        part = SCALARS["interval_mul(interval,float8)"].call(difference, share)
-        return SCALARS["interval_pl(interval,interval)"].call(part, low)
+        return interval_plus_interval(interval_multiply(interval_minus_interval(high, low), share), low)
 
 
 @aggregate("mode(anyelement)", typed=True)

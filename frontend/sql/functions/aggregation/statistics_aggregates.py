@@ -9,17 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import Decimal
+from functools import partial
 from math import isinf, isnan, nan, sqrt
 from typing import Any
 
 from frontend.builtin.registry import Accumulator, aggregate
-from frontend.errors import SqlError
+from frontend.sql.functions.numeric.numbers import float_overflow
 from frontend.sql.functions.numeric.numeric_division import EXACT, add_exactly, variance
-
-
-def _overflow() -> SqlError:
-    return SqlError("22003", "value out of range: overflow")
-
 
 # ── exact ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -87,7 +83,7 @@ class _FloatSums:
             self.spread += step * step / (self.count * (self.count - 1.0))
             if isinf(self.total) or isinf(self.spread):
                 if not isinf(previous) and not isinf(value):
-                    raise _overflow()
+                    raise float_overflow()
                 self.spread = nan
         elif isnan(value) or isinf(value):
             self.spread = nan
@@ -116,10 +112,6 @@ class FloatVariance(_FloatSums):
         return sqrt(value) if self.root else value
 
 
-def _maker(kind: Callable[[bool, bool], Accumulator], sample: bool, root: bool) -> Callable[[], Accumulator]:
-    return lambda: kind(sample, root)
-
-
 _SPREADS = {  # name → (sample rather than population, standard deviation rather than variance)
     "variance": (True, False),
     "var_samp": (True, False),
@@ -129,9 +121,9 @@ _SPREADS = {  # name → (sample rather than population, standard deviation rath
     "stddev_pop": (False, True),
 }
 for _name, (_sample, _root) in _SPREADS.items():
-    aggregate(f"{_name}(int2)", f"{_name}(int4)", f"{_name}(int8)")(_maker(IntegerVariance, _sample, _root))
-    aggregate(f"{_name}(numeric)")(_maker(NumericVariance, _sample, _root))
-    aggregate(f"{_name}(float4)", f"{_name}(float8)")(_maker(FloatVariance, _sample, _root))
+    aggregate(f"{_name}(int2)", f"{_name}(int4)", f"{_name}(int8)")(partial(IntegerVariance, _sample, _root))
+    aggregate(f"{_name}(numeric)")(partial(NumericVariance, _sample, _root))
+    aggregate(f"{_name}(float4)", f"{_name}(float8)")(partial(FloatVariance, _sample, _root))
 
 
 # ── pairs ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -169,9 +161,9 @@ class Pairs:
         finite_x = not isinf(previous_x) and not isinf(x)
         finite_y = not isinf(previous_y) and not isinf(y)
         if ((isinf(self.x) or isinf(self.xx)) and finite_x) or ((isinf(self.y) or isinf(self.yy)) and finite_y):
-            raise _overflow()
+            raise float_overflow()
         if isinf(self.xy) and finite_x and finite_y:
-            raise _overflow()
+            raise float_overflow()
         if isinf(self.xx):
             self.xx = nan
         if isinf(self.yy):
@@ -220,20 +212,3 @@ def _pair_maker(fewest: int, finish: Callable[[Pairs], float | None]) -> Callabl
 
 for _name, (_fewest, _finish) in _PAIR_RESULTS.items():
     aggregate(f"{_name}(float8,float8)")(_pair_maker(_fewest, _finish))
-
-
-@aggregate("regr_count(float8,float8)")
-class CountPairs:
-    """regr_count."""
-
-    def __init__(self) -> None:
-        self.count = 0
-
-    def add(self, y: float, x: float) -> None:
-        self.count += 1
-
-    def remove(self, y: float, x: float) -> None:
-        self.count -= 1
-
-    def result(self) -> int:
-        return self.count

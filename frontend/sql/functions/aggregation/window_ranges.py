@@ -26,6 +26,7 @@ from frontend.sql.functions.dates.datetime_arithmetic import (
     timestamptz_plus_interval,
 )
 from frontend.types.datetime import Interval
+from frontend.types.datetime_types import timetz_key
 from frontend.types.interval import interval_key
 from frontend.types.numeric import EXACT, numeric_key
 
@@ -128,8 +129,4 @@ def timetz_in_range(
     if offset[2] < 0:
         raise negative_offset()
     bound = base[0] - offset[2] if subtract else base[0] + offset[2]
-    return _near(_timetz_key(value), (bound + base[1] * 1_000_000, base[1]), less)
-
-
-def _timetz_key(value: tuple[int, int]) -> tuple[int, int]:
-    return value[0] + value[1] * 1_000_000, value[1]
+    return _near(timetz_key(value), timetz_key((bound, base[1])), less)

@@ -9,6 +9,7 @@ them for those three functions.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any
 
 from frontend.builtin.registry import WindowPartition, window
@@ -25,19 +26,9 @@ def rank(partition: WindowPartition) -> Sequence[int]:
     return [start + 1 for start in partition.peer_start]
 
 
-def _dense_ranks(partition: WindowPartition) -> list[int]:
-    ranks: list[int] = []
-    current = 0
-    for row, start in enumerate(partition.peer_start):
-        if row == start:
-            current += 1
-        ranks.append(current)
-    return ranks
-
-
 @window("dense_rank()")
 def dense_rank(partition: WindowPartition) -> Sequence[int]:
-    return _dense_ranks(partition)
+    return list(accumulate(int(row == start) for row, start in enumerate(partition.peer_start)))
 
 
 @window("percent_rank()")

@@ -20,6 +20,8 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import text_cache
 from frontend.sql.functions.numeric.number_formatting import ordinal_suffix
 from frontend.types.datetime import (
+    FULL_DAY_NAMES,
+    FULL_MONTH_NAMES,
     Interval,
     civil_from_days,
     context_zone,
@@ -31,11 +33,6 @@ from frontend.types.datetime import (
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 
 JULIAN_OF_EPOCH = 2451545  # 2000-01-01
-MONTHS = (
-    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November",
-    "December",
-)  # fmt: skip
-DAYS = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday")
 ROMAN_MONTHS = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
 _NAME_WIDTH = 9  # Length of the longest names: September, Wednesday.
 
@@ -200,22 +197,22 @@ def _year_day(fields: Fields) -> int:
 
 def _full_month(fields: Fields, node: Node) -> str:
     _calendar_only(fields)
-    return _name(MONTHS[fields.month - 1], node)
+    return _name(FULL_MONTH_NAMES[fields.month - 1], node)
 
 
 def _short_month(fields: Fields, node: Node) -> str:
     _calendar_only(fields)
-    return _cased(MONTHS[fields.month - 1][:3], node)
+    return _cased(FULL_MONTH_NAMES[fields.month - 1][:3], node)
 
 
 def _full_day(fields: Fields, node: Node) -> str:
     _calendar_only(fields)
-    return _name(DAYS[day_of_week(fields.days)], node)
+    return _name(FULL_DAY_NAMES[day_of_week(fields.days)], node)
 
 
 def _short_day(fields: Fields, node: Node) -> str:
     _calendar_only(fields)
-    return _cased(DAYS[day_of_week(fields.days)][:3], node)
+    return _cased(FULL_DAY_NAMES[day_of_week(fields.days)][:3], node)
 
 
 def _week_day(fields: Fields, node: Node) -> str:

@@ -18,9 +18,7 @@ from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.dates.date_formatting import (
-    DAYS,
     JULIAN_OF_EPOCH,
-    MONTHS,
     ROMAN_MONTHS,
     Node,
     first_iso_day,
@@ -28,6 +26,8 @@ from frontend.sql.functions.dates.date_formatting import (
 )
 from frontend.types import oids
 from frontend.types.datetime import (
+    FULL_DAY_NAMES,
+    FULL_MONTH_NAMES,
     check_timestamp,
     civil_from_days,
     context_zone,
@@ -244,13 +244,13 @@ class _Reader:
             case "TZ" | "OF":
                 raise SqlError("0A000", f'formatting field "{node.key}" is only supported in to_char')
             case "MONTH":
-                self.set("month", self.word(node, MONTHS) + 1, node)
+                self.set("month", self.word(node, FULL_MONTH_NAMES) + 1, node)
             case "MON":
-                self.set("month", self.word(node, tuple(name[:3] for name in MONTHS)) + 1, node)
+                self.set("month", self.word(node, tuple(name[:3] for name in FULL_MONTH_NAMES)) + 1, node)
             case "DAY":
-                self.set("weekday", self.word(node, DAYS) + 1, node)
+                self.set("weekday", self.word(node, FULL_DAY_NAMES) + 1, node)
             case "DY":
-                self.set("weekday", self.word(node, tuple(name[:3] for name in DAYS)) + 1, node)
+                self.set("weekday", self.word(node, tuple(name[:3] for name in FULL_DAY_NAMES)) + 1, node)
             case "RM":
                 numeral = self.word(node, tuple(sorted(ROMAN_MONTHS, key=len, reverse=True)))
                 self.set("month", ROMAN_MONTHS.index(sorted(ROMAN_MONTHS, key=len, reverse=True)[numeral]) + 1, node)

@@ -15,7 +15,7 @@ from typing import Any
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.sql.functions.numeric.numbers import division_by_zero
+from frontend.sql.functions.numeric.numbers import division_by_zero, truncated_quotient
 from frontend.types.datetime import (
     DATE_END,
     DATE_INFINITY,
@@ -198,15 +198,10 @@ def float_to_timestamptz(value: float) -> int:
 # combining a date and a time
 
 
-@scalar("datetime_pl(date,time)", "timestamp(date,time)")
+@scalar("datetime_pl(date,time)", "timestamp(date,time)", commuted="timedate_pl(time,date)")
 def date_plus_time(date: int, time: int) -> int:
     value = date_to_timestamp(date)
     return value if is_infinite_timestamp(value) else check_timestamp(value + time)
-
-
-@scalar("timedate_pl(time,date)")
-def time_plus_date(time: int, date: int) -> int:
-    return date_plus_time(date, time)
 
 
 @scalar("timestamptz(date,time)", context=True)
@@ -214,17 +209,12 @@ def date_and_time_to_timestamptz(context: Context, date: int, time: int) -> int:
     return timestamp_to_timestamptz(context, date_plus_time(date, time))
 
 
-@scalar("datetimetz_pl(date,timetz)", "timestamptz(date,timetz)")
+@scalar("datetimetz_pl(date,timetz)", "timestamptz(date,timetz)", commuted="timetzdate_pl(timetz,date)")
 def date_plus_timetz(date: int, time: tuple[int, int]) -> int:
     value = date_to_timestamp(date)
     if is_infinite_timestamp(value):
         return value
     return check_timestamp(value + time[0] + time[1] * MICROSECONDS_PER_SECOND)
-
-
-@scalar("timetzdate_pl(timetz,date)")
-def timetz_plus_date(time: tuple[int, int], date: int) -> int:
-    return date_plus_timetz(date, time)
 
 
 # dates
@@ -240,14 +230,9 @@ def _is_infinite_date(value: int) -> bool:
     return value in (DATE_INFINITY, DATE_NEGATIVE_INFINITY)
 
 
-@scalar("date_pli(date,int4)")
+@scalar("date_pli(date,int4)", commuted="integer_pl_date(int4,date)")
 def date_plus_days(date: int, days: int) -> int:
     return date if _is_infinite_date(date) else _check_date(date + days)
-
-
-@scalar("integer_pl_date(int4,date)")
-def days_plus_date(days: int, date: int) -> int:
-    return date_plus_days(date, days)
 
 
 @scalar("date_mii(date,int4)")
@@ -262,7 +247,7 @@ def date_minus_date(left: int, right: int) -> int:
     return left - right
 
 
-@scalar("date_pl_interval(date,interval)")
+@scalar("date_pl_interval(date,interval)", commuted="interval_pl_date(interval,date)")
 def date_plus_interval(date: int, span: Interval) -> int:
     return timestamp_plus_interval(date_to_timestamp(date), span)
 
@@ -270,11 +255,6 @@ def date_plus_interval(date: int, span: Interval) -> int:
 @scalar("date_mi_interval(date,interval)")
 def date_minus_interval(date: int, span: Interval) -> int:
     return timestamp_minus_interval(date_to_timestamp(date), span)
-
-
-@scalar("interval_pl_date(interval,date)")
-def interval_plus_date(span: Interval, date: int) -> int:
-    return date_plus_interval(date, span)
 
 
 # timestamps
@@ -296,7 +276,7 @@ def _add_calendar(local: int, span: Interval) -> int:
     return check_timestamp((days + span[1]) * MICROSECONDS_PER_DAY + time)
 
 
-@scalar("timestamp_pl_interval(timestamp,interval)")
+@scalar("timestamp_pl_interval(timestamp,interval)", commuted="interval_pl_timestamp(interval,timestamp)")
 def timestamp_plus_interval(value: int, span: Interval) -> int:
     if is_infinite_timestamp(value):
         return value
@@ -308,11 +288,6 @@ def timestamp_plus_interval(value: int, span: Interval) -> int:
 @scalar("timestamp_mi_interval(timestamp,interval)")
 def timestamp_minus_interval(value: int, span: Interval) -> int:
     return timestamp_plus_interval(value, _negated(span))
-
-
-@scalar("interval_pl_timestamp(interval,timestamp)")
-def interval_plus_timestamp(span: Interval, value: int) -> int:
-    return timestamp_plus_interval(value, span)
 
 
 def timestamptz_plus_interval_in(zone: Zone, value: int, span: Interval) -> int:
@@ -328,7 +303,12 @@ def timestamptz_plus_interval_in(zone: Zone, value: int, span: Interval) -> int:
     return check_timestamp(value + span[2])
 
 
-@scalar("timestamptz_pl_interval(timestamptz,interval)", "date_add(timestamptz,interval)", context=True)
+@scalar(
+    "timestamptz_pl_interval(timestamptz,interval)",
+    "date_add(timestamptz,interval)",
+    context=True,
+    commuted="interval_pl_timestamptz(interval,timestamptz)",
+)
 def timestamptz_plus_interval(context: Context, value: int, span: Interval) -> int:
     return timestamptz_plus_interval_in(context_zone(context), value, span)
 
@@ -348,11 +328,6 @@ def timestamptz_minus_interval_at_zone(value: int, span: Interval, zone: str) ->
     return timestamptz_plus_interval_in(zone_by_name(zone), value, _negated(span))
 
 
-@scalar("interval_pl_timestamptz(interval,timestamptz)", context=True)
-def interval_plus_timestamptz(context: Context, span: Interval, value: int) -> int:
-    return timestamptz_plus_interval(context, value, span)
-
-
 @scalar("timestamp_mi(timestamp,timestamp)", "timestamptz_mi(timestamptz,timestamptz)")
 def timestamp_minus_timestamp(left: int, right: int) -> Interval:
     if is_infinite_timestamp(left) or is_infinite_timestamp(right):
@@ -366,7 +341,7 @@ def timestamp_minus_timestamp(left: int, right: int) -> Interval:
 # times
 
 
-@scalar("time_pl_interval(time,interval)")
+@scalar("time_pl_interval(time,interval)", commuted="interval_pl_time(interval,time)")
 def time_plus_interval(time: int, span: Interval) -> int:
     return (time + span[2]) % MICROSECONDS_PER_DAY
 
@@ -376,17 +351,12 @@ def time_minus_interval(time: int, span: Interval) -> int:
     return (time - span[2]) % MICROSECONDS_PER_DAY
 
 
-@scalar("interval_pl_time(interval,time)")
-def interval_plus_time(span: Interval, time: int) -> int:
-    return time_plus_interval(time, span)
-
-
 @scalar("time_mi_time(time,time)")
 def time_minus_time(left: int, right: int) -> Interval:
     return Interval(0, 0, left - right)
 
 
-@scalar("timetz_pl_interval(timetz,interval)")
+@scalar("timetz_pl_interval(timetz,interval)", commuted="interval_pl_timetz(interval,timetz)")
 def timetz_plus_interval(time: tuple[int, int], span: Interval) -> tuple[int, int]:
     return time_plus_interval(time[0], span), time[1]
 
@@ -394,11 +364,6 @@ def timetz_plus_interval(time: tuple[int, int], span: Interval) -> tuple[int, in
 @scalar("timetz_mi_interval(timetz,interval)")
 def timetz_minus_interval(time: tuple[int, int], span: Interval) -> tuple[int, int]:
     return time_minus_interval(time[0], span), time[1]
-
-
-@scalar("interval_pl_timetz(interval,timetz)")
-def interval_plus_timetz(span: Interval, time: tuple[int, int]) -> tuple[int, int]:
-    return timetz_plus_interval(time, span)
 
 
 # intervals
@@ -459,14 +424,9 @@ def _scaled(months: float, days: float, microseconds: float) -> Interval:
     return checked_interval(whole_months, whole_days + int(rest_days), round(total))
 
 
-@scalar("interval_mul(interval,float8)")
+@scalar("interval_mul(interval,float8)", commuted="mul_d_interval(float8,interval)")
 def interval_multiply(span: Interval, factor: float) -> Interval:
     return _scaled(span[0] * factor, span[1] * factor, span[2] * factor)
-
-
-@scalar("mul_d_interval(float8,interval)")
-def multiply_interval(factor: float, span: Interval) -> Interval:
-    return interval_multiply(span, factor)
 
 
 @scalar("interval_div(interval,float8)")
@@ -478,8 +438,7 @@ def interval_divide(span: Interval, divisor: float) -> Interval:
 
 def _carry(larger: int, smaller: int, unit: int) -> tuple[int, int]:
     """Move whole units from `smaller` into `larger`, truncating toward zero, and return both."""
-    whole = abs(smaller) // unit
-    whole = -whole if smaller < 0 else whole
+    whole = truncated_quotient(smaller, unit)
     return larger + whole, smaller - whole * unit
 
 

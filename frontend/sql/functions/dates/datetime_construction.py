@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from frontend.builtin.registry import scalar
+from frontend.builtin.registry import scalar, unchanged
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.dates.datetime_arithmetic import (
@@ -34,6 +35,7 @@ from frontend.types.datetime import (
     utc_to_local,
 )
 from frontend.types.datetime_input import today
+from frontend.types.datetime_types import timetz_key
 from frontend.types.floats import format_float8
 from frontend.types.interval import format_interval
 from frontend.types.zones import (
@@ -48,36 +50,27 @@ from frontend.types.zones import (
 # construction
 
 
-def _days(year: int, month: int, day: int) -> int | None:
-    """Return the days since 2000-01-01, or None for an invalid date. A negative `year` means BC."""
-    if year == 0:
-        return None
+def _days(year: int, month: int, day: int) -> int:
+    """Return the day number of a date whose year is negative for BC, or raise 22008 if there is no such date."""
     astronomical = year if year > 0 else year + 1
-    if not is_valid_civil(astronomical, month, day):
-        return None
+    if year == 0 or not is_valid_civil(astronomical, month, day):
+        raise SqlError("22008", f"date field value out of range: {year}-{month:02d}-{day:02d}")
     return days_from_civil(astronomical, month, day)
 
 
 @scalar("make_date(int4,int4,int4)")
 def make_date(year: int, month: int, day: int) -> int:
     days = _days(year, month, day)
-    if days is None:
-        raise SqlError("22008", f"date field value out of range: {year}-{month:02d}-{day:02d}")
     if not DATE_MIN <= days < DATE_END:
         shown = year if year > 0 else year + 1  # PostgreSQL reports the astronomical year here.
         raise SqlError("22008", f"date out of range: {shown}-{month:02d}-{day:02d}")
     return days
 
 
-def _microseconds(hour: int, minute: int, seconds: float) -> int:
+@scalar("make_time(int4,int4,float8)")
+def make_time(hour: int, minute: int, seconds: float) -> int:
     whole_day = hour == 24 and minute == 0 and seconds == 0
-    if (
-        seconds != seconds
-        or not (0 <= hour < 24 or whole_day)
-        or not 0 <= minute < 60
-        or not 0 <= seconds <= 60
-        or math.isinf(seconds)
-    ):
+    if not ((0 <= hour < 24 or whole_day) and 0 <= minute < 60 and 0 <= seconds <= 60):
         raise SqlError("22008", f"time field value out of range: {hour}:{minute:02d}:{_printf_02g(seconds)}")
     return (hour * 60 + minute) * 60 * MICROSECONDS_PER_SECOND + round(seconds * MICROSECONDS_PER_SECOND)
 
@@ -86,17 +79,10 @@ def _printf_02g(value: float) -> str:
     return f"{value:g}".rjust(2, "0") if math.isfinite(value) else format_float8(value)
 
 
-@scalar("make_time(int4,int4,float8)")
-def make_time(hour: int, minute: int, seconds: float) -> int:
-    return _microseconds(hour, minute, seconds)
-
-
 @scalar("make_timestamp(int4,int4,int4,int4,int4,float8)")
 def make_timestamp(year: int, month: int, day: int, hour: int, minute: int, seconds: float) -> int:
     days = _days(year, month, day)
-    if days is None:
-        raise SqlError("22008", f"date field value out of range: {year}-{month:02d}-{day:02d}")
-    time = _microseconds(hour, minute, seconds)
+    time = make_time(hour, minute, seconds)
     try:
         return check_timestamp(days * MICROSECONDS_PER_DAY + time)
     except SqlError:
@@ -147,16 +133,12 @@ def make_interval(years: int, months: int, weeks: int, days: int, hours: int, mi
 
 @scalar("timezone(text,timestamp)")
 def timestamp_at_zone(zone: str, value: int) -> int:
-    return value if is_infinite_timestamp(value) else _to_utc(value, zone_by_name(zone))
+    return value if is_infinite_timestamp(value) else local_to_utc(value, zone_by_name(zone))
 
 
 @scalar("timezone(text,timestamptz)")
 def timestamptz_at_zone(zone: str, value: int) -> int:
     return value if is_infinite_timestamp(value) else _to_local(value, zone_by_name(zone))
-
-
-def _to_utc(value: int, zone: Zone) -> int:
-    return local_to_utc(value, zone)
 
 
 def _to_local(value: int, zone: Zone) -> int:
@@ -181,7 +163,7 @@ def _interval_offset(span: Interval) -> int:
 
 @scalar("timezone(interval,timestamp)")
 def timestamp_at_offset(span: Interval, value: int) -> int:
-    return value if is_infinite_timestamp(value) else _to_utc(value, FixedZone("", _interval_offset(span)))
+    return value if is_infinite_timestamp(value) else local_to_utc(value, FixedZone("", _interval_offset(span)))
 
 
 @scalar("timezone(interval,timestamptz)")
@@ -265,7 +247,9 @@ def date_bin(stride: Interval, value: int, origin: int) -> int:
 # OVERLAPS
 
 
-def overlaps(start: Any, end: Any, other_start: Any, other_end: Any, key: Callable[[Any], Any]) -> bool | None:
+def overlaps(
+    start: Any, end: Any, other_start: Any, other_end: Any, key: Callable[[Any], Any] = unchanged
+) -> bool | None:
     """Evaluate SQL's OVERLAPS for two periods whose endpoints may be NULL or in reverse order.
 
     Endpoints are compared by `key`. Returns None if NULL endpoints leave the result unknown.
@@ -294,24 +278,10 @@ def _period(start: Any, end: Any, key: Callable[[Any], Any]) -> tuple[Any, Any] 
     return (end, start) if key(start) > key(end) else (start, end)
 
 
-def _itself(value: Any) -> Any:
-    return value
-
-
-def _timetz_key(value: tuple[int, int]) -> tuple[int, int]:
-    return value[0] + value[1] * MICROSECONDS_PER_SECOND, value[1]
-
-
 def _register_overlaps() -> None:
-    def plain(start: Any, end: Any, other_start: Any, other_end: Any) -> bool | None:
-        return overlaps(start, end, other_start, other_end, _itself)
-
-    def with_zones(start: Any, end: Any, other_start: Any, other_end: Any) -> bool | None:
-        return overlaps(start, end, other_start, other_end, _timetz_key)
-
     for name in ("time", "timestamp", "timestamptz"):
-        scalar(f"overlaps({name},{name},{name},{name})")(plain)
-    scalar("overlaps(timetz,timetz,timetz,timetz)")(with_zones)
+        scalar(f"overlaps({name},{name},{name},{name})")(overlaps)
+    scalar("overlaps(timetz,timetz,timetz,timetz)")(partial(overlaps, key=timetz_key))
     additions: dict[str, Callable[[Context, Any, Any], Any]] = {
         "time": lambda context, value, span: time_plus_interval(value, span),
         "timestamp": lambda context, value, span: timestamp_plus_interval(value, span),
@@ -330,13 +300,8 @@ def _overlaps_with_spans(add: Callable[[Context, Any, Any], Any], first: bool, s
         return None if start is None or end is None else add(context, start, end)
 
     def compare(context: Context, start: Any, end: Any, other_start: Any, other_end: Any) -> bool | None:
-        return overlaps(
-            start,
-            end_of(context, start, end, first),
-            other_start,
-            end_of(context, other_start, other_end, second),
-            _itself,
-        )
+        end, other_end = end_of(context, start, end, first), end_of(context, other_start, other_end, second)
+        return overlaps(start, end, other_start, other_end)
 
     return compare
 

@@ -13,13 +13,13 @@ from decimal import Decimal
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.sql.functions.dates.datetime_arithmetic import date_to_timestamp
+from frontend.sql.functions.numeric.numbers import truncated_quotient
 from frontend.sql.functions.numeric.numeric_operators import numeric_add, numeric_divide
 from frontend.types.datetime import (
     DATE_INFINITY,
     DATE_NEGATIVE_INFINITY,
     JULIAN_DAY_OF_EPOCH,
-    TIMESTAMP_INFINITY,
-    TIMESTAMP_NEGATIVE_INFINITY,
     UNIX_EPOCH_DAYS,
     UNIX_EPOCH_MICROSECONDS,
     Interval,
@@ -32,24 +32,13 @@ from frontend.types.datetime import (
     local_to_utc,
     utc_to_local,
 )
-from frontend.types.interval import interval_fields
+from frontend.types.interval import CLOCK_UNITS, UNIT_WORDS, interval_fields
 from frontend.types.numeric import EXACT, INFINITY, NEGATIVE_INFINITY
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND, Zone, zone_by_name
 
-_UNIT_WORDS: dict[str, str] = {
-    "microseconds": "us usec usecond useconds usecs microsecon",
-    "milliseconds": "ms msec msecond mseconds msecs millisecon",
-    "second": "s sec second seconds secs",
-    "minute": "m min mins minute minutes",
-    "hour": "h hour hours hr hrs",
-    "day": "d day days",
-    "week": "w week weeks",
-    "month": "mon mons month months",
+_UNIT_WORDS = {
+    **UNIT_WORDS,
     "quarter": "qtr quarter",
-    "year": "y year years yr yrs",
-    "decade": "dec decade decades decs",
-    "century": "c cent centuries century",
-    "millennium": "mil mils millennia millennium",
     "timezone": "timezone",
     "timezone_hour": "timezone_h",
     "timezone_minute": "timezone_m",
@@ -67,7 +56,6 @@ _UNITS = {word: unit for unit, words in _UNIT_WORDS.items() for word in words.sp
 _FIELDS = _UNITS | {word: unit for unit, words in _FIELD_WORDS.items() for word in words.split()}
 _MONOTONIC_FIELDS = frozenset({"year", "decade", "century", "millennium", "julian", "isoyear", "epoch"})
 _DATE_FIELDS = _MONOTONIC_FIELDS | {"day", "month", "quarter", "week", "dow", "isodow", "doy"}
-_CLOCK_FIELDS = frozenset({"microseconds", "milliseconds", "second", "minute", "hour"})
 _ZONE_FIELDS = frozenset({"timezone", "timezone_hour", "timezone_minute"})
 
 # A field's value in fixed point: (unscaled integer, number of decimal places).
@@ -147,7 +135,7 @@ def _clock_field(unit: str, time: int) -> Fraction:
     if unit == "minute":
         return time // (60 * MICROSECONDS_PER_SECOND) % 60, 0
     seconds = time % (60 * MICROSECONDS_PER_SECOND)
-    return seconds, 6 if unit == "second" else 3 if unit == "milliseconds" else 0
+    return seconds, 6 if unit == "second" else 3 if unit == "millisecond" else 0
 
 
 def _zone_field(unit: str, offset: int) -> int:
@@ -189,7 +177,7 @@ def _timestamp_part(text: str, utc: int, zone: Zone | None, numeric: bool) -> De
     if unit in _ZONE_FIELDS:
         return convert((_zone_field(unit, offset), 0))
     days, time = divmod(utc + offset * MICROSECONDS_PER_SECOND, MICROSECONDS_PER_DAY)
-    if unit in _CLOCK_FIELDS:
+    if unit in CLOCK_UNITS:
         return convert(_clock_field(unit, time))
     if unit == "julian":
         julian = days + JULIAN_DAY_OF_EPOCH
@@ -221,15 +209,7 @@ def timestamptz_part(context: Context, text: str, value: int) -> Decimal | float
 
 @scalar("date_part(text,date)")
 def date_part(text: str, value: int) -> Decimal | float | None:
-    if value == DATE_INFINITY:
-        return timestamp_part(text, TIMESTAMP_INFINITY)
-    if value == DATE_NEGATIVE_INFINITY:
-        return timestamp_part(text, TIMESTAMP_NEGATIVE_INFINITY)
-    try:
-        timestamp = check_timestamp(value * MICROSECONDS_PER_DAY)
-    except SqlError:
-        raise SqlError("22008", "date out of range for timestamp") from None
-    return timestamp_part(text, timestamp)
+    return timestamp_part(text, date_to_timestamp(value))
 
 
 @scalar("extract(text,date)")
@@ -249,7 +229,7 @@ def extract_date(text: str, value: int) -> Decimal | float | None:
 def _time_part(text: str, time: int, west: int | None) -> Fraction:
     type_name = TIME if west is None else TIMETZ
     unit = _field(text, type_name)
-    if unit in _CLOCK_FIELDS:
+    if unit in CLOCK_UNITS:
         return _clock_field(unit, time)
     if unit == "epoch":
         return time + (west or 0) * MICROSECONDS_PER_SECOND, 6
@@ -278,30 +258,26 @@ def timetz_part(text: str, value: tuple[int, int]) -> float:
     return _rough(_time_part(text, *value))
 
 
-def _truncated(value: int, unit: int) -> int:
-    return -(-value // unit) if value < 0 else value // unit
-
-
 def _interval_part(text: str, value: Interval) -> Fraction:
     unit = _field(text, "interval")
     years, months, days, hours, minutes, seconds, microseconds = interval_fields(value)
     if unit == "epoch":
-        calendar_days_by_4 = _truncated(value.months, 12) * 1461 + months * 120 + value.days * 4
+        calendar_days_by_4 = truncated_quotient(value.months, 12) * 1461 + months * 120 + value.days * 4
         return calendar_days_by_4 * 21600 * MICROSECONDS_PER_SECOND + value.microseconds, 6
     total = seconds * MICROSECONDS_PER_SECOND + microseconds
     parts: dict[str, Fraction] = {
-        "microseconds": (total, 0),
-        "milliseconds": (total, 3),
+        "microsecond": (total, 0),
+        "millisecond": (total, 3),
         "second": (total, 6),
         "minute": (minutes, 0),
         "hour": (hours, 0),
         "day": (days, 0),
         "month": (months, 0),
-        "quarter": (_truncated(months, 3) + 1, 0),
+        "quarter": (truncated_quotient(months, 3) + 1, 0),
         "year": (years, 0),
-        "decade": (_truncated(years, 10), 0),
-        "century": (_truncated(years, 100), 0),
-        "millennium": (_truncated(years, 1000), 0),
+        "decade": (truncated_quotient(years, 10), 0),
+        "century": (truncated_quotient(years, 100), 0),
+        "millennium": (truncated_quotient(years, 1000), 0),
     }
     part = parts.get(unit)
     if part is None:
@@ -321,14 +297,6 @@ def interval_part(text: str, value: Interval) -> float:
 
 # date_trunc
 
-_CLOCK_UNITS = {
-    "microseconds": 1,
-    "milliseconds": 1000,
-    "second": MICROSECONDS_PER_SECOND,
-    "minute": 60 * MICROSECONDS_PER_SECOND,
-    "hour": 3600 * MICROSECONDS_PER_SECOND,
-}
-
 
 def _truncate_days(text: str, unit: str, days: int, type_name: str) -> int:
     """Truncate a date to the start of its day, week, month, year or larger unit."""
@@ -341,15 +309,13 @@ def _truncate_days(text: str, unit: str, days: int, type_name: str) -> int:
         return days_from_civil(year, month, 1)
     if unit == "quarter":
         return days_from_civil(year, (month - 1) // 3 * 3 + 1, 1)
-    if unit == "year":
-        pass
-    elif unit == "decade":
+    if unit == "decade":
         year = _decade(year) * 10
     elif unit == "century":
         year = _century(year) * 100 - 99 if year > 0 else _century(year) * 100 + 1
     elif unit == "millennium":
         year = _millennium(year) * 1000 - 999 if year > 0 else _millennium(year) * 1000 + 1
-    else:
+    elif unit != "year":
         raise _not_supported(text, type_name)
     return days_from_civil(year, 1, 1)
 
@@ -359,8 +325,8 @@ def truncate_timestamp(text: str, value: int) -> int:
     if is_infinite_timestamp(value):
         return value
     unit = _field(text, TIMESTAMP, _UNITS)
-    if unit in _CLOCK_UNITS:
-        return value // _CLOCK_UNITS[unit] * _CLOCK_UNITS[unit]
+    if unit in CLOCK_UNITS:
+        return value // CLOCK_UNITS[unit] * CLOCK_UNITS[unit]
     days = _truncate_days(text, unit, value // MICROSECONDS_PER_DAY, TIMESTAMP)
     return check_timestamp(days * MICROSECONDS_PER_DAY)
 
@@ -369,9 +335,9 @@ def _truncate_in_zone(text: str, value: int, zone: Zone) -> int:
     if is_infinite_timestamp(value):
         return value
     unit = _field(text, TIMESTAMPTZ, _UNITS)
-    if unit in _CLOCK_UNITS:
+    if unit in CLOCK_UNITS:
         offset = zone.offset_at(value) * MICROSECONDS_PER_SECOND
-        return (value + offset) // _CLOCK_UNITS[unit] * _CLOCK_UNITS[unit] - offset
+        return (value + offset) // CLOCK_UNITS[unit] * CLOCK_UNITS[unit] - offset
     days = _truncate_days(text, unit, utc_to_local(value, zone) // MICROSECONDS_PER_DAY, TIMESTAMPTZ)
     return local_to_utc(days * MICROSECONDS_PER_DAY, zone)
 
@@ -395,11 +361,11 @@ _MONTHS_IN = {"month": 1, "quarter": 3, "year": 12, "decade": 120, "century": 12
 def truncate_interval(text: str, value: Interval) -> Interval:
     unit = _field(text, "interval", _UNITS)
     months, days, time = value
-    if unit in _CLOCK_UNITS:
-        return Interval(months, days, _truncated(time, _CLOCK_UNITS[unit]) * _CLOCK_UNITS[unit])
+    if unit in CLOCK_UNITS:
+        return Interval(months, days, truncated_quotient(time, CLOCK_UNITS[unit]) * CLOCK_UNITS[unit])
     if unit == "day":
         return Interval(months, days, 0)
     if unit in _MONTHS_IN:
-        return Interval(_truncated(months, _MONTHS_IN[unit]) * _MONTHS_IN[unit], 0, 0)
+        return Interval(truncated_quotient(months, _MONTHS_IN[unit]) * _MONTHS_IN[unit], 0, 0)
     detail = "Months usually have fractional weeks." if unit == "week" else None
     raise _not_supported(text, "interval", detail)

@@ -15,6 +15,7 @@ from functools import partial
 from frontend.builtin.registry import SCALARS, aggregate, scalar, set_returning
 from frontend.sql.functions import conversions
 from frontend.sql.functions.aggregation.aggregates import KeyedExtreme
+from frontend.sql.functions.comparison_operators import three_way
 from frontend.sql.functions.hashing import hash_text, hash_text_extended
 from frontend.sql.functions.text import pattern_matching, strings
 from frontend.sql.functions.text.regular_expressions import DEFAULT_FLAGS, Flags
@@ -48,8 +49,7 @@ aggregate("citext.max(citext)")(partial(KeyedExtreme, lower_ascii, operator.gt))
 
 @scalar("citext.citext_cmp(citext,citext)", "citext.citext_pattern_cmp(citext,citext)")
 def citext_cmp(left: str, right: str) -> int:
-    one, other = lower_ascii(left), lower_ascii(right)
-    return (one > other) - (one < other)
+    return three_way(lower_ascii(left), lower_ascii(right))
 
 
 @scalar("citext.citext_hash(citext)")

@@ -9,6 +9,7 @@ from typing import Any
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
+from frontend.sql.functions.comparison_operators import three_way
 from frontend.sql.functions.hashing import hash_text, hash_text_extended
 from frontend.sql.functions.json.json_construction import field_names, json_string
 from frontend.sql.functions.json.json_records import columns_of_row_type, in_domain, record_of
@@ -16,7 +17,7 @@ from frontend.sql.functions.record_columns import checked_field
 from frontend.types import oids
 from frontend.types.arrays import flatten, map_elements
 from frontend.types.hstore import hstore_of, json_text, members
-from frontend.types.json_types import canonical_jsonb
+from frontend.types.json_types import JsonNumber, canonical_jsonb
 from frontend.types.records import field_types
 from frontend.types.registry import type_by_oid
 from frontend.types.user_types import checked_in_domain
@@ -69,14 +70,9 @@ def defined(value: str, name: str) -> bool:
     return members(value).get(name) is not None
 
 
-@scalar("hstore.hs_contains(hstore,hstore)")
+@scalar("hstore.hs_contains(hstore,hstore)", commuted="hstore.hs_contained(hstore,hstore)")
 def hs_contains(value: str, part: str) -> bool:
     return members(value).items() >= members(part).items()
-
-
-@scalar("hstore.hs_contained(hstore,hstore)")
-def hs_contained(part: str, value: str) -> bool:
-    return hs_contains(value, part)
 
 
 @scalar("hstore.akeys(hstore)")
@@ -225,15 +221,11 @@ def _loose(text: str | None) -> Any:
     if text in ("t", "f"):
         return text == "t"
     try:
-        return text if text is None or isinstance(json.loads(text), bool | str | list | dict | None) else _Number(text)
+        return (
+            text if text is None or isinstance(json.loads(text), bool | str | list | dict | None) else JsonNumber(text)
+        )
     except ValueError:
         return text
-
-
-class _Number(str):
-    """Numeric text that is written to JSON verbatim, without quotes."""
-
-    __slots__ = ()
 
 
 scalar("hstore.hstore_to_json(hstore)")(json_text)
@@ -245,14 +237,12 @@ def hstore_to_json_loose(value: str) -> str:
     for name, text in members(value).items():
         item = _loose(text)
         shown.append(
-            f"{json_string(name)}: {item if isinstance(item, _Number) else json.dumps(item, ensure_ascii=False)}"
+            f"{json_string(name)}: {item if isinstance(item, JsonNumber) else json.dumps(item, ensure_ascii=False)}"
         )
     return "{" + ", ".join(shown) + "}"
 
 
-@scalar("hstore.hstore_to_jsonb(hstore)")
-def hstore_to_jsonb(value: str) -> str:
-    return canonical_jsonb(value)
+scalar("hstore.hstore_to_jsonb(hstore)")(canonical_jsonb)
 
 
 @scalar("hstore.hstore_to_jsonb_loose(hstore)")
@@ -270,10 +260,6 @@ scalar("hstore.hstore_gt(hstore,hstore)", inline="({0} > {1})")(lambda one, othe
 scalar("hstore.hstore_ge(hstore,hstore)", inline="({0} >= {1})")(lambda one, other: one >= other)
 
 
-@scalar("hstore.hstore_cmp(hstore,hstore)")
-def hstore_cmp(one: str, other: str) -> int:
-    return (one > other) - (one < other)
-
-
+scalar("hstore.hstore_cmp(hstore,hstore)")(three_way)
 scalar("hstore.hstore_hash(hstore)")(hash_text)
 scalar("hstore.hstore_hash_extended(hstore,int8)")(hash_text_extended)

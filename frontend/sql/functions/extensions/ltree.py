@@ -19,15 +19,10 @@ scalar("ltree.text2ltree(text)")(parse)
 scalar("ltree.ltree2text(ltree)")(text_of)
 
 
-@scalar("ltree.ltree_isparent(ltree,ltree)")
+@scalar("ltree.ltree_isparent(ltree,ltree)", commuted="ltree.ltree_risparent(ltree,ltree)")
 def is_ancestor(above: str, below: str) -> bool:
     """Check whether `above` is `below` or one of its ancestors."""
     return not above or above == below or below.startswith(above + SEPARATOR)
-
-
-@scalar("ltree.ltree_risparent(ltree,ltree)")
-def is_descendant(below: str, above: str) -> bool:
-    return is_ancestor(above, below)
 
 
 @scalar("ltree.nlevel(ltree)")

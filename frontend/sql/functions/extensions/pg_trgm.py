@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache
 
 from frontend.builtin.registry import scalar
@@ -11,21 +11,12 @@ from frontend.evaluation.context import Context
 from frontend.types.floats import round_to_float4
 from frontend.types.trigrams import trigrams, words_of
 
-
-def _words(text: str) -> list[list[str]]:
-    return words_of(text)
-
-
-def _trigram_set(text: str) -> set[str]:
-    return trigrams(text)
-
-
 # ── listing trigrams ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("pg_trgm.show_trgm(text)")
 def show_trgm(text: str) -> list[str]:
-    return [_shown(packed) for packed in sorted(map(_packed, _trigram_set(text)), key=_signed)]
+    return [_shown(packed) for packed in sorted(map(_packed, trigrams(text)), key=_signed)]
 
 
 def _packed(group: str) -> bytes:
@@ -76,18 +67,18 @@ def _ratio(common: int, first: int, second: int) -> float:
 
 @scalar("pg_trgm.similarity(text,text)")
 def similarity(left: str, right: str) -> float:
-    one, two = _trigram_set(left), _trigram_set(right)
+    one, two = trigrams(left), trigrams(right)
     return _ratio(len(one & two), len(one), len(two)) if one and two else 0.0
 
 
 @scalar("pg_trgm.word_similarity(text,text)")
 def word_similarity(words: str, text: str) -> float:
-    return _best_extent(_trigram_set(words), _words(text), whole_words=False)
+    return _best_extent(trigrams(words), words_of(text), whole_words=False)
 
 
 @scalar("pg_trgm.strict_word_similarity(text,text)")
 def strict_word_similarity(words: str, text: str) -> float:
-    return _best_extent(_trigram_set(words), _words(text), whole_words=True)
+    return _best_extent(trigrams(words), words_of(text), whole_words=True)
 
 
 def _best_extent(wanted: set[str], words: Iterable[list[str]], *, whole_words: bool) -> float:
@@ -180,46 +171,23 @@ def similarity_op(context: Context, left: str, right: str) -> bool:
     return similarity(left, right) >= show_limit(context)
 
 
-@scalar("pg_trgm.word_similarity_op(text,text)", context=True)
-def word_similarity_op(context: Context, words: str, text: str) -> bool:
-    return word_similarity(words, text) >= threshold(context, "pg_trgm.word_similarity_threshold")
-
-
-@scalar("pg_trgm.word_similarity_commutator_op(text,text)", context=True)
-def word_similarity_commutator_op(context: Context, text: str, words: str) -> bool:
-    return word_similarity_op(context, words, text)
-
-
-@scalar("pg_trgm.strict_word_similarity_op(text,text)", context=True)
-def strict_word_similarity_op(context: Context, words: str, text: str) -> bool:
-    return strict_word_similarity(words, text) >= threshold(context, "pg_trgm.strict_word_similarity_threshold")
-
-
-@scalar("pg_trgm.strict_word_similarity_commutator_op(text,text)", context=True)
-def strict_word_similarity_commutator_op(context: Context, text: str, words: str) -> bool:
-    return strict_word_similarity_op(context, words, text)
-
-
 @scalar("pg_trgm.similarity_dist(text,text)")
 def similarity_dist(left: str, right: str) -> float:
     return round_to_float4(1 - similarity(left, right))
 
 
-@scalar("pg_trgm.word_similarity_dist_op(text,text)")
-def word_similarity_dist_op(words: str, text: str) -> float:
-    return round_to_float4(1 - word_similarity(words, text))
+def _register_word_operators(name: str, measure: Callable[[str, str], float]) -> None:
+    """Register the threshold test and the distance for a measure of word similarity, and their commutators."""
+
+    def is_similar(context: Context, words: str, text: str) -> bool:
+        return measure(words, text) >= threshold(context, f"{name}_threshold")
+
+    scalar(f"{name}_op(text,text)", context=True, commuted=f"{name}_commutator_op(text,text)")(is_similar)
+
+    @scalar(f"{name}_dist_op(text,text)", commuted=f"{name}_dist_commutator_op(text,text)")
+    def distance(words: str, text: str) -> float:
+        return round_to_float4(1 - measure(words, text))
 
 
-@scalar("pg_trgm.word_similarity_dist_commutator_op(text,text)")
-def word_similarity_dist_commutator_op(text: str, words: str) -> float:
-    return word_similarity_dist_op(words, text)
-
-
-@scalar("pg_trgm.strict_word_similarity_dist_op(text,text)")
-def strict_word_similarity_dist_op(words: str, text: str) -> float:
-    return round_to_float4(1 - strict_word_similarity(words, text))
-
-
-@scalar("pg_trgm.strict_word_similarity_dist_commutator_op(text,text)")
-def strict_word_similarity_dist_commutator_op(text: str, words: str) -> float:
-    return strict_word_similarity_dist_op(words, text)
+_register_word_operators("pg_trgm.word_similarity", word_similarity)
+_register_word_operators("pg_trgm.strict_word_similarity", strict_word_similarity)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import hmac as keyed
 import os
-import uuid
 from collections.abc import Callable
 from typing import Any
 
@@ -54,11 +53,6 @@ def gen_random_bytes(count: int) -> bytes:
     if not 1 <= count <= RANDOM_BYTES_MAX:
         raise SqlError("22023", "Length not in range")
     return os.urandom(count)
-
-
-@scalar("pgcrypto.gen_random_uuid()")
-def gen_random_uuid() -> str:
-    return str(uuid.uuid4())
 
 
 # ── raw encryption ──────────────────────────────────────────────────────────────────────────────────────────────────

@@ -38,11 +38,6 @@ def uuid_generate_v3(namespace: str, name: str) -> str:
     return str(uuid.uuid3(uuid.UUID(namespace), name))
 
 
-@scalar("uuid-ossp.uuid_generate_v4()")
-def uuid_generate_v4() -> str:
-    return str(uuid.uuid4())
-
-
 @scalar("uuid-ossp.uuid_generate_v5(uuid,text)")
 def uuid_generate_v5(namespace: str, name: str) -> str:
     return str(uuid.uuid5(uuid.UUID(namespace), name))

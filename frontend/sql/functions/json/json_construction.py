@@ -9,9 +9,10 @@ from `records.Record.names` and default to f1, f2, …
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
-from frontend.builtin.registry import Accumulator, aggregate, scalar
+from frontend.builtin.registry import aggregate, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size
@@ -82,14 +83,11 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
 
 
 def _array_text(array: list[Any], element: int, context: Context, separator: str) -> str:
-    return (
-        "["
-        + separator.join(
-            _array_text(item, element, context, ",") if isinstance(item, list) else to_json_text(item, element, context)
-            for item in array
-        )
-        + "]"
+    items = (
+        _array_text(item, element, context, ",") if isinstance(item, list) else to_json_text(item, element, context)
+        for item in array
     )
+    return f"[{separator.join(items)}]"
 
 
 def field_names(record: tuple[Any, ...]) -> tuple[str, ...]:
@@ -291,9 +289,11 @@ def jsonb_object(keys: list[Any], values: list[Any] | None = None) -> str:
 class JsonArray:
     """json_agg and jsonb_agg. In json output, elements that are arrays or rows start on a new line."""
 
-    def __init__(self, context: Context, oid: int, binary: bool, strict: bool) -> None:
+    def __init__(
+        self, binary: bool, strict: bool, context: Context, *, argument_types: tuple[int, ...], result_type: int
+    ) -> None:
         self.context = context
-        self.oid = oid
+        self.oid = oid = argument_types[0]
         self.binary = binary
         self.strict = strict
         self.any = False
@@ -321,11 +321,17 @@ class JsonObject:
     """json_object_agg and jsonb_object_agg with their strict and unique variants."""
 
     def __init__(
-        self, context: Context, key_type: int, value_type: int, binary: bool, strict: bool, unique: bool
+        self,
+        binary: bool,
+        strict: bool,
+        unique: bool,
+        context: Context,
+        *,
+        argument_types: tuple[int, ...],
+        result_type: int,
     ) -> None:
         self.context = context
-        self.key_type = key_type
-        self.value_type = value_type
+        self.key_type, self.value_type = argument_types[:2]
         self.binary = binary
         self.strict = strict
         self.unique = unique
@@ -356,26 +362,12 @@ class JsonObject:
         return canonical_jsonb(text) if self.binary else text
 
 
-def _array_maker(binary: bool, strict: bool) -> Callable[..., Accumulator]:
-    def create(context: Context, *, argument_types: tuple[int, ...], result_type: int) -> Accumulator:
-        return JsonArray(context, argument_types[0], binary, strict)
-
-    return create
-
-
-def _object_maker(binary: bool, strict: bool, unique: bool) -> Callable[..., Accumulator]:
-    def create(context: Context, *, argument_types: tuple[int, ...], result_type: int) -> Accumulator:
-        return JsonObject(context, argument_types[0], argument_types[1], binary, strict, unique)
-
-    return create
-
-
 for _prefix, _binary in (("json", False), ("jsonb", True)):
     for _suffix, _strict in (("", False), ("_strict", True)):
         aggregate(f"{_prefix}_agg{_suffix}(anyelement)", skips_null=False, typed=True, context=True)(
-            _array_maker(_binary, _strict)
+            partial(JsonArray, _binary, _strict)
         )
         for _unique_suffix, _unique in (("", False), ("_unique", True)):
             aggregate(
                 f"{_prefix}_object_agg{_unique_suffix}{_suffix}(any,any)", skips_null=False, typed=True, context=True
-            )(_object_maker(_binary, _strict, _unique))
+            )(partial(JsonObject, _binary, _strict, _unique))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -122,41 +123,28 @@ def _array_length(document: str) -> int:
 scalar("json_array_length(json)", "jsonb_array_length(jsonb)")(_array_length)
 
 
-def _check_json_object(document: str) -> None:
-    kind = kind_of(document)
-    if kind == "array":
-        raise _invalid_parameter("cannot deconstruct an array as an object")
-    if kind != "object":
-        raise _invalid_parameter("cannot deconstruct a scalar")
-
-
-def _check_jsonb_object(document: str, function: str) -> None:
-    if kind_of(document) != "object":
-        raise _invalid_parameter(f"cannot call {function} on a non-object")
-
-
 @set_returning("json_each(json)")
 def json_each(document: str) -> Iterable[tuple[str, str]]:
-    _check_json_object(document)
+    if (kind := kind_of(document)) != "object":
+        raise _invalid_parameter(f"cannot deconstruct {'an array as an object' if kind == 'array' else 'a scalar'}")
     return [(key, document[start:end]) for key, (start, end) in members(readable(document))]
 
 
 @set_returning("json_each_text(json)")
 def json_each_text(document: str) -> Iterable[tuple[str, str | None]]:
-    _check_json_object(document)
-    return [(key, as_text(document[start:end])) for key, (start, end) in members(readable(document))]
+    return [(key, as_text(value)) for key, value in json_each(document)]
 
 
 @set_returning("jsonb_each(jsonb)")
-def jsonb_each(document: str) -> Iterable[tuple[str, str]]:
-    _check_jsonb_object(document, "jsonb_each")
+def jsonb_each(document: str, function: str = "jsonb_each") -> Iterable[tuple[str, str]]:
+    if kind_of(document) != "object":
+        raise _invalid_parameter(f"cannot call {function} on a non-object")
     return [(key, document[start:end]) for key, (start, end) in members(document)]
 
 
 @set_returning("jsonb_each_text(jsonb)")
 def jsonb_each_text(document: str) -> Iterable[tuple[str, str | None]]:
-    _check_jsonb_object(document, "jsonb_each_text")
-    return [(key, as_text(document[start:end])) for key, (start, end) in members(document)]
+    return [(key, as_text(value)) for key, value in jsonb_each(document, "jsonb_each_text")]
 
 
 def _keys(document: str, function: str) -> list[str]:
@@ -166,14 +154,8 @@ def _keys(document: str, function: str) -> list[str]:
     return [key for key, _ in members(readable(document))]
 
 
-@set_returning("json_object_keys(json)")
-def json_object_keys(document: str) -> Iterable[str]:
-    return _keys(document, "json_object_keys")
-
-
-@set_returning("jsonb_object_keys(jsonb)")
-def jsonb_object_keys(document: str) -> Iterable[str]:
-    return _keys(document, "jsonb_object_keys")
+for _type in ("json", "jsonb"):
+    set_returning(f"{_type}_object_keys({_type})")(partial(_keys, function=f"{_type}_object_keys"))
 
 
 def _json_elements(document: str, function: str) -> list[str]:
@@ -183,6 +165,7 @@ def _json_elements(document: str, function: str) -> list[str]:
     return [document[start:end] for start, end in elements(document)]
 
 
+@set_returning("jsonb_array_elements(jsonb)")
 def _jsonb_elements(document: str) -> list[str]:
     kind = kind_of(document)
     if kind != "array":
@@ -198,11 +181,6 @@ def json_array_elements(document: str) -> Iterable[str]:
 @set_returning("json_array_elements_text(json)")
 def json_array_elements_text(document: str) -> Iterable[str | None]:
     return map(as_text, _json_elements(readable(document), "json_array_elements_text"))
-
-
-@set_returning("jsonb_array_elements(jsonb)")
-def jsonb_array_elements(document: str) -> Iterable[str]:
-    return _jsonb_elements(document)
 
 
 @set_returning("jsonb_array_elements_text(jsonb)")
@@ -301,14 +279,8 @@ def _any_or_all(decisive: bool, document: str, keys: list[Any]) -> bool:
     return not decisive
 
 
-@scalar("jsonb_exists_any(jsonb,_text)")
-def jsonb_exists_any(document: str, keys: list[str | None]) -> bool:
-    return _any_or_all(True, document, keys)
-
-
-@scalar("jsonb_exists_all(jsonb,_text)")
-def jsonb_exists_all(document: str, keys: list[str | None]) -> bool:
-    return _any_or_all(False, document, keys)
+scalar("jsonb_exists_any(jsonb,_text)")(partial(_any_or_all, True))
+scalar("jsonb_exists_all(jsonb,_text)")(partial(_any_or_all, False))
 
 
 # ── changing ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -481,32 +453,21 @@ def jsonb_strip_nulls(document: str) -> str:
     return dump_json(_without_nulls(parse_json(document)))
 
 
-_STRING_OR_SPACE = re.compile(r'("(?:[^"\\]|\\.)*")|[ \t\n\r]+', re.DOTALL)
-
-
-def _compact(text: str) -> str:
-    return _STRING_OR_SPACE.sub(lambda found: found[1] or "", text)
-
-
 @scalar("json_strip_nulls(json)")
 def json_strip_nulls(document: str) -> str:
     """Return the document without null-valued object members and without whitespace."""
     kind = kind_of(document)
     if kind == "object":
         kept = [
-            f"{_quoted(key)}:{json_strip_nulls(document[start:end])}"
+            f"{dump_json(key)}:{json_strip_nulls(document[start:end])}"
             for key, (start, end) in members(document)
             if document[start:end] != "null"
         ]
         return "{" + ",".join(kept) + "}"
     if kind == "array":
         return "[" + ",".join(json_strip_nulls(document[start:end]) for start, end in elements(document)) + "]"
-    text = _compact(document)
-    return _quoted(str(as_text(text))) if kind == "string" else text
-
-
-def _quoted(text: str) -> str:
-    return dump_json(text)
+    text = document.strip(" \t\n\r")
+    return dump_json(str(as_text(text))) if kind == "string" else text
 
 
 def _pretty(value: Any, indent: str, write: list[str]) -> None:
@@ -514,7 +475,7 @@ def _pretty(value: Any, indent: str, write: list[str]) -> None:
         inner = indent + "    "
         write.append("{\n")
         for place, key in enumerate(sorted(value, key=key_order)):
-            write.append(f"{',' + chr(10) if place else ''}{inner}{_quoted(key)}: ")
+            write.append(f"{',' + chr(10) if place else ''}{inner}{dump_json(key)}: ")
             _pretty(value[key], inner, write)
         write.append(f"{chr(10) if value else ''}{indent}}}")
     elif isinstance(value, list):

@@ -11,12 +11,14 @@ import bisect
 import math
 from collections.abc import Callable, Sequence
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.numeric.numbers import float_overflow, float_underflow
+from frontend.sql.functions.numeric.numeric_operators import check_logarithm, outer_bucket
 from frontend.types.collators import Collator, order_key
 from frontend.types.floats import format_float8
 from frontend.types.numeric import EXACT, scale_of
@@ -26,24 +28,15 @@ def _out_of_domain() -> SqlError:
     return SqlError("22003", "input is out of range")
 
 
-@scalar("ceil(float8)", "ceiling(float8)")
-def ceiling(value: float) -> float:
-    return value if math.isinf(value) or value != value else math.copysign(float(math.ceil(value)), value)
+def _rounded(to_integer: Callable[[float], int], value: float) -> float:
+    return math.copysign(float(to_integer(value)), value) if math.isfinite(value) else value
 
 
-@scalar("floor(float8)")
-def floor(value: float) -> float:
-    return value if math.isinf(value) or value != value else math.copysign(float(math.floor(value)), value)
-
-
-@scalar("round(float8)")
-def round_half_even(value: float) -> float:
-    return value if math.isinf(value) or value != value else math.copysign(float(round(value)), value)
-
-
-@scalar("trunc(float8)")
-def truncate(value: float) -> float:
-    return value if math.isinf(value) or value != value else math.copysign(float(math.trunc(value)), value)
+scalar("ceil(float8)", "ceiling(float8)")(partial(_rounded, math.ceil))
+scalar("floor(float8)")(partial(_rounded, math.floor))
+scalar("round(float8)")(partial(_rounded, round))  # Ties go to the even neighbor.
+scalar("trunc(float8)")(partial(_rounded, math.trunc))
+scalar("dcbrt(float8)", "cbrt(float8)")(math.cbrt)
 
 
 @scalar("sign(float8)")
@@ -56,11 +49,6 @@ def square_root(value: float) -> float:
     if value < 0:
         raise SqlError("2201F", "cannot take square root of a negative number")
     return math.sqrt(value)
-
-
-@scalar("dcbrt(float8)", "cbrt(float8)")
-def cube_root(value: float) -> float:
-    return math.cbrt(value)
 
 
 @scalar("dpow(float8,float8)", "power(float8,float8)", "pow(float8,float8)")
@@ -93,22 +81,15 @@ def exponential(value: float) -> float:
     return result
 
 
-def _check_logarithm(value: float) -> None:
-    if value == 0:
-        raise SqlError("2201E", "cannot take logarithm of zero")
-    if value < 0:
-        raise SqlError("2201E", "cannot take logarithm of a negative number")
-
-
 @scalar("dlog1(float8)", "ln(float8)")
 def natural_logarithm(value: float) -> float:
-    _check_logarithm(value)
+    check_logarithm(value)
     return math.log(value)
 
 
 @scalar("dlog10(float8)", "log(float8)", "log10(float8)")
 def logarithm_10(value: float) -> float:
-    _check_logarithm(value)
+    check_logarithm(value)
     return math.log10(value)
 
 
@@ -141,27 +122,14 @@ def _cotangent(value: float) -> float:
     return math.copysign(math.inf, tangent) if tangent == 0 else 1.0 / tangent
 
 
-_BOUNDED: dict[str, Callable[[float], float]] = {"asin": math.asin, "acos": math.acos}
-for _name, _function in _BOUNDED.items():
-    scalar(f"{_name}(float8)")(_bounded(_function))
-_PERIODIC: dict[str, Callable[[float], float]] = {
-    "sin": math.sin,
-    "cos": math.cos,
-    "tan": math.tan,
-    "cot": _cotangent,
-}
-for _name, _function in _PERIODIC.items():
-    scalar(f"{_name}(float8)")(_finite(_function))
-
-
-@scalar("atan(float8)")
-def arc_tangent(value: float) -> float:
-    return math.atan(value)
-
-
-@scalar("atan2(float8,float8)")
-def arc_tangent_2(y: float, x: float) -> float:
-    return math.atan2(y, x)
+for _name in ("asin", "acos"):
+    scalar(f"{_name}(float8)")(_bounded(getattr(math, _name)))
+for _name in ("sin", "cos", "tan"):
+    scalar(f"{_name}(float8)")(_finite(getattr(math, _name)))
+for _name in ("atan", "tanh", "asinh", "erf", "erfc"):
+    scalar(f"{_name}(float8)")(getattr(math, _name))
+scalar("cot(float8)")(_finite(_cotangent))
+scalar("atan2(float8,float8)")(math.atan2)
 
 
 @scalar("sinh(float8)")
@@ -180,16 +148,6 @@ def hyperbolic_cosine(value: float) -> float:
         return math.inf
 
 
-@scalar("tanh(float8)")
-def hyperbolic_tangent(value: float) -> float:
-    return math.tanh(value)
-
-
-@scalar("asinh(float8)")
-def inverse_hyperbolic_sine(value: float) -> float:
-    return math.asinh(value)
-
-
 @scalar("acosh(float8)")
 def inverse_hyperbolic_cosine(value: float) -> float:
     if value < 1:
@@ -204,16 +162,6 @@ def inverse_hyperbolic_tangent(value: float) -> float:
     if abs(value) == 1:
         return math.copysign(math.inf, value)
     return math.atanh(value)
-
-
-@scalar("erf(float8)")
-def error_function(value: float) -> float:
-    return math.erf(value)
-
-
-@scalar("erfc(float8)")
-def complementary_error_function(value: float) -> float:
-    return math.erfc(value)
 
 
 # Functions in degrees. Dividing by these constants makes the results exact at 30, 45, 60 and 90 degrees.
@@ -310,13 +258,10 @@ def _acos_degrees(value: float) -> float:
     return _acos_of_first_quadrant(value) if value >= 0 else 90.0 + _asin_of_first_quadrant(-value)
 
 
-for _name, _function in (
-    ("sind", sine_degrees),
-    ("cosd", cosine_degrees),
-    ("tand", tangent_degrees),
-    ("cotd", cotangent_degrees),
-):
-    scalar(f"{_name}(float8)")(_finite(_function))
+scalar("sind(float8)")(_finite(sine_degrees))
+scalar("cosd(float8)")(_finite(cosine_degrees))
+scalar("tand(float8)")(_finite(tangent_degrees))
+scalar("cotd(float8)")(_finite(cotangent_degrees))
 scalar("asind(float8)")(_bounded(_asin_degrees))
 scalar("acosd(float8)")(_bounded(_acos_degrees))
 
@@ -402,23 +347,9 @@ def set_seed(context: Context, seed: float) -> str:
 
 @scalar("width_bucket(float8,float8,float8,int4)")
 def float_width_bucket(operand: float, low: float, high: float, count: int) -> int:
-    if count <= 0:
-        raise SqlError("2201G", "count must be greater than zero")
-    if operand != operand or low != low or high != high:
-        raise SqlError("2201G", "operand, lower bound, and upper bound cannot be NaN")
-    if math.isinf(low) or math.isinf(high):
-        raise SqlError("2201G", "lower and upper bounds must be finite")
-    if low == high:
-        raise SqlError("2201G", "lower bound cannot equal upper bound")
-    reverse = low > high
-    if operand > low if reverse else operand < low:
-        return 0
-    if operand <= high if reverse else operand >= high:
-        if count >= 2**31 - 1:
-            raise SqlError("22003", "integer out of range")
-        return count + 1
-    distance, width = (low - operand, low - high) if reverse else (operand - low, high - low)
-    return min(int(count * (distance / width)), count - 1) + 1
+    if (bucket := outer_bucket(operand, low, high, count)) is not None:
+        return bucket
+    return min(int(count * ((operand - low) / (high - low))), count - 1) + 1
 
 
 @scalar("width_bucket(anycompatible,anycompatiblearray)", typed=True)

@@ -9,11 +9,11 @@ more than twice as many digits.
 from __future__ import annotations
 
 import math
+import operator
 from collections.abc import Callable
 from decimal import ROUND_HALF_UP, Decimal
-from typing import Any
 
-from frontend.builtin.registry import scalar
+from frontend.builtin.registry import scalar, unchanged
 from frontend.errors import SqlError
 from frontend.types.floats import parse_float4, parse_float8, round_to_float4
 from frontend.types.numeric import EXACT, format_numeric
@@ -71,22 +71,18 @@ def _register_integer_arithmetic() -> None:
             types = f"(int{left},int{right})"
             checked, name = CHECKED[width], f"int{width}_checked"
             names = {name: checked}
-            for suffix, symbol in (("pl", "+"), ("mi", "-"), ("mul", "*")):
+            for suffix, symbol, operation in (
+                ("pl", "+", operator.add),
+                ("mi", "-", operator.sub),
+                ("mul", "*", operator.mul),
+            ):
                 inline = f"{name}({{0}} {symbol} {{1}})"
-                scalar(f"{infix}{suffix}{types}", inline=inline, names=names)(_arithmetic(symbol, checked))
-            scalar(f"{infix}div{types}")(_division(checked))
+                scalar(f"{infix}{suffix}{types}", inline=inline, names=names)(_binary(operation, checked))
+            scalar(f"{infix}div{types}")(_binary(truncated_quotient, checked))
 
 
-def _arithmetic(symbol: str, checked: Callable[[int], int]) -> Callable[[int, int], int]:
-    if symbol == "+":
-        return lambda left, right: checked(left + right)
-    if symbol == "-":
-        return lambda left, right: checked(left - right)
-    return lambda left, right: checked(left * right)
-
-
-def _division(checked: Callable[[int], int]) -> Callable[[int, int], int]:
-    return lambda left, right: checked(truncated_quotient(left, right))
+def _binary(operation: Callable[[int, int], int], checked: Callable[[int], int]) -> Callable[[int, int], int]:
+    return lambda left, right: checked(operation(left, right))
 
 
 def _shift_left(width: int) -> Callable[[int, int], int]:
@@ -112,12 +108,12 @@ def _register_integer_functions() -> None:
         names = {name: checked}
         scalar(f"int{width}mod{two}", f"mod{two}")(truncated_remainder)
         scalar(f"int{width}um{one}", inline=f"{name}(-{{0}})", names=names)(_negation(checked))
-        scalar(f"int{width}up{one}", inline="{0}")(_same)
+        scalar(f"int{width}up{one}", inline="{0}")(unchanged)
         scalar(f"int{width}abs{one}", f"abs{one}", inline=f"{name}(abs({{0}}))", names=names)(_absolute(checked))
-        scalar(f"int{width}and{two}", inline="({0} & {1})")(_and)
-        scalar(f"int{width}or{two}", inline="({0} | {1})")(_or)
-        scalar(f"int{width}xor{two}", inline="({0} ^ {1})")(_xor)
-        scalar(f"int{width}not{one}", inline="(~{0})")(_not)
+        scalar(f"int{width}and{two}", inline="({0} & {1})")(operator.and_)
+        scalar(f"int{width}or{two}", inline="({0} | {1})")(operator.or_)
+        scalar(f"int{width}xor{two}", inline="({0} ^ {1})")(operator.xor)
+        scalar(f"int{width}not{one}", inline="(~{0})")(operator.invert)
         scalar(f"int{width}shl(int{width},int4)")(_shift_left(width))
         scalar(f"int{width}shr(int{width},int4)")(_shift_right(width))
     scalar("int8inc(int8)", inline="int8_checked({0} + 1)", names={"int8_checked": int8_checked})(
@@ -133,48 +129,13 @@ def _absolute(checked: Callable[[int], int]) -> Callable[[int], int]:
     return lambda value: checked(abs(value))
 
 
-def _same(value: Any) -> Any:
-    return value
-
-
-def _and(left: int, right: int) -> int:
-    return left & right
-
-
-def _or(left: int, right: int) -> int:
-    return left | right
-
-
-def _xor(left: int, right: int) -> int:
-    return left ^ right
-
-
-def _not(value: int) -> int:
-    return ~value
-
-
 _register_integer_arithmetic()
 _register_integer_functions()
 
 
-@scalar("gcd(int4,int4)")
-def int4_gcd(left: int, right: int) -> int:
-    return int4_checked(math.gcd(left, right))
-
-
-@scalar("gcd(int8,int8)")
-def int8_gcd(left: int, right: int) -> int:
-    return int8_checked(math.gcd(left, right))
-
-
-@scalar("lcm(int4,int4)")
-def int4_lcm(left: int, right: int) -> int:
-    return int4_checked(math.lcm(left, right))
-
-
-@scalar("lcm(int8,int8)")
-def int8_lcm(left: int, right: int) -> int:
-    return int8_checked(math.lcm(left, right))
+for _width in (4, 8):
+    scalar(f"gcd(int{_width},int{_width})")(_binary(math.gcd, CHECKED[_width]))
+    scalar(f"lcm(int{_width},int{_width})")(_binary(math.lcm, CHECKED[_width]))
 
 
 # floating point
@@ -188,10 +149,6 @@ def float_overflow() -> SqlError:
 def float_underflow() -> SqlError:
     """Build the error for a floating-point underflow (22003)."""
     return SqlError("22003", "value out of range: underflow")
-
-
-def _exact_round(value: float) -> float:
-    return value
 
 
 def _add(round_result: Callable[[float], float], sign: int) -> Callable[[float, float], float]:
@@ -236,24 +193,16 @@ def _register_float_arithmetic() -> None:
     for left, right in ((4, 4), (8, 8), (4, 8), (8, 4)):
         infix = f"float{left}" if left == right else f"float{left}{right}"
         types = f"(float{left},float{right})"
-        round_result = round_to_float4 if left == right == 4 else _exact_round
+        round_result = round_to_float4 if left == right == 4 else unchanged
         scalar(f"{infix}pl{types}")(_add(round_result, 1))
         scalar(f"{infix}mi{types}")(_add(round_result, -1))
         scalar(f"{infix}mul{types}")(_multiply(round_result))
         scalar(f"{infix}div{types}")(_divide(round_result))
     for width in (4, 8):
         one = f"(float{width})"
-        scalar(f"float{width}um{one}", inline="(-{0})")(_float_negation)
-        scalar(f"float{width}up{one}", inline="{0}")(_same)
-        scalar(f"float{width}abs{one}", f"abs{one}", inline="abs({0})")(_float_absolute)
-
-
-def _float_negation(value: float) -> float:
-    return -value
-
-
-def _float_absolute(value: float) -> float:
-    return abs(value)
+        scalar(f"float{width}um{one}", inline="(-{0})")(operator.neg)
+        scalar(f"float{width}up{one}", inline="{0}")(unchanged)
+        scalar(f"float{width}abs{one}", f"abs{one}", inline="abs({0})")(abs)
 
 
 _register_float_arithmetic()
@@ -269,19 +218,15 @@ def _register_integer_casts() -> None:
                 continue
             signature = f"int{target}(int{source})"
             if source < target:
-                scalar(signature, inline="{0}")(_same)
+                scalar(signature, inline="{0}")(unchanged)
             else:
                 name = f"int{target}_checked"
                 scalar(signature, inline=f"{name}({{0}})", names={name: CHECKED[target]})(CHECKED[target])
-        scalar(f"float8(int{source})", inline="float({0})")(_to_float8)
+        scalar(f"float8(int{source})", inline="float({0})")(float)
         scalar(f"float4(int{source})")(_to_float4)
-        scalar(f"numeric(int{source})", inline="Decimal({0})", names={"Decimal": Decimal})(_to_numeric)
+        scalar(f"numeric(int{source})", inline="Decimal({0})", names={"Decimal": Decimal})(Decimal)
         scalar(f"int{source}(float8)", f"int{source}(float4)")(_from_float(CHECKED[source], _SQL_NAMES[source]))
         scalar(f"int{source}(numeric)")(_from_numeric(CHECKED[source], _SQL_NAMES[source]))
-
-
-def _to_float8(value: int) -> float:
-    return float(value)
 
 
 def _to_float4(value: int) -> float:
@@ -297,10 +242,6 @@ def _nearest_float4(value: int) -> float:
         quotient += 1
     result = float(quotient * unit)
     return -result if value < 0 else result
-
-
-def _to_numeric(value: int) -> Decimal:
-    return Decimal(value)
 
 
 def _from_float(checked: Callable[[int], int], name: str) -> Callable[[float], int]:
@@ -323,11 +264,6 @@ def _from_numeric(checked: Callable[[int], int], name: str) -> Callable[[Decimal
 
 
 _register_integer_casts()
-
-
-@scalar("float8(float4)", inline="{0}")
-def float4_to_float8(value: float) -> float:
-    return value
 
 
 @scalar("float4(float8)")
@@ -373,11 +309,6 @@ def numeric_to_float4(value: Decimal) -> float:
     return parse_float4(format_numeric(value))
 
 
-@scalar("int8(oid)", inline="{0}")
-def oid_to_int8(value: int) -> int:
-    return value
-
-
 @scalar("oid(int8)")
 def int8_to_oid(value: int) -> int:
     if not 0 <= value < 2**32:
@@ -385,14 +316,9 @@ def int8_to_oid(value: int) -> int:
     return value
 
 
-@scalar("bool(int4)", inline="({0} != 0)")
-def int4_to_bool(value: int) -> bool:
-    return value != 0
-
-
-@scalar("int4(bool)", inline="int({0})")
-def bool_to_int4(value: bool) -> int:
-    return int(value)
+scalar("float8(float4)", "int8(oid)", inline="{0}")(unchanged)
+scalar("bool(int4)", inline="({0} != 0)")(bool)
+scalar("int4(bool)", inline="int({0})")(int)
 
 
 @scalar("xid(xid8)", inline="({0} & 4294967295)")

@@ -15,8 +15,15 @@ from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decim
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import call_costly
-from frontend.sql.functions.numeric.numbers import division_by_zero
-from frontend.sql.functions.numeric.numeric_division import divide, quotient_scale
+from frontend.sql.functions.numeric.numbers import division_by_zero, int4_checked
+from frontend.sql.functions.numeric.numeric_division import (
+    BASE_DIGITS,
+    DISPLAY_SCALE_MAX,
+    SIGNIFICANT_DIGITS_MIN,
+    divide,
+    quotient_scale,
+    square_root,
+)
 from frontend.types.numeric import (
     EXACT,
     INFINITY,
@@ -32,10 +39,7 @@ from frontend.types.numeric import (
 )
 
 ZERO, ONE = Decimal(0), Decimal(1)
-SIGNIFICANT_DIGITS_MIN = 16
-DISPLAY_SCALE_MAX = 1000
 _RESULT_SCALE_MAX = 2000
-_BASE_DIGITS = 4
 _POWER_BYTES = 128  # The cost of each digit of a whole power, for `call_costly`
 _LOG10_E = 0.434294481903252
 _LN_10 = 2.302585092994046
@@ -131,14 +135,12 @@ def numeric_divide_truncated(left: Decimal, right: Decimal) -> Decimal:
 def numeric_modulo(left: Decimal, right: Decimal) -> Decimal:
     if left.is_nan() or right.is_nan():
         return NAN
+    if not right:
+        raise division_by_zero()
     if left.is_infinite():
-        if not right:
-            raise division_by_zero()
         return NAN
     if right.is_infinite():
         return left
-    if not right:
-        raise division_by_zero()
     return _finish(EXACT.remainder(left, right))
 
 
@@ -177,13 +179,8 @@ def numeric_floor(value: Decimal) -> Decimal:
     return _finish(value.to_integral_value(ROUND_FLOOR)) if value.is_finite() else value
 
 
-@scalar("round(numeric)")
-def numeric_round_whole(value: Decimal) -> Decimal:
-    return numeric_round(value, 0)
-
-
-@scalar("round(numeric,int4)")
-def numeric_round(value: Decimal, scale: int) -> Decimal:
+@scalar("round(numeric)", "round(numeric,int4)")
+def numeric_round(value: Decimal, scale: int = 0) -> Decimal:
     if not value.is_finite():
         return value
     if not 0 <= scale <= SCALE_MAX:
@@ -192,13 +189,8 @@ def numeric_round(value: Decimal, scale: int) -> Decimal:
     return _finish(round_to_scale(value, scale))
 
 
-@scalar("trunc(numeric)")
-def numeric_truncate_whole(value: Decimal) -> Decimal:
-    return numeric_truncate(value, 0)
-
-
-@scalar("trunc(numeric,int4)")
-def numeric_truncate(value: Decimal, scale: int) -> Decimal:
+@scalar("trunc(numeric)", "trunc(numeric,int4)")
+def numeric_truncate(value: Decimal, scale: int = 0) -> Decimal:
     if not value.is_finite():
         return value
     scale = min(max(scale, -INTEGER_DIGITS_MAX), SCALE_MAX)
@@ -262,22 +254,22 @@ def factorial(value: int) -> Decimal:
 def leading(value: Decimal) -> tuple[int, list[int]]:
     """Return (weight of the first base-10,000 digit, the first five such digits) for a nonzero number."""
     magnitude = value.copy_abs()
-    weight = magnitude.adjusted() // _BASE_DIGITS
+    weight = magnitude.adjusted() // BASE_DIGITS
     digits = []
-    rest = EXACT.scaleb(magnitude, -weight * _BASE_DIGITS)
+    rest = EXACT.scaleb(magnitude, -weight * BASE_DIGITS)
     for _ in range(5):
         whole = int(rest)
         digits.append(whole)
-        rest = EXACT.scaleb(EXACT.subtract(rest, Decimal(whole)), _BASE_DIGITS)
+        rest = EXACT.scaleb(EXACT.subtract(rest, Decimal(whole)), BASE_DIGITS)
     return weight, digits
 
 
 def _digit_count(value: Decimal) -> int:
     """Return the number of base-10,000 digits, not counting trailing zeros."""
-    weight = value.adjusted() // _BASE_DIGITS
+    weight = value.adjusted() // BASE_DIGITS
     exponent = value.normalize(EXACT).as_tuple().exponent
     assert isinstance(exponent, int)
-    return weight - exponent // _BASE_DIGITS + 1
+    return weight - exponent // BASE_DIGITS + 1
 
 
 def _clamp_scale(scale: int, *least: int) -> int:
@@ -301,11 +293,9 @@ def numeric_square_root(value: Decimal) -> Decimal:
     if not value:
         return round_to_scale(ZERO, _clamp_scale(SIGNIFICANT_DIGITS_MIN - 1, scale_of(value)))
     weight, _ = leading(value)
-    result_digits = weight * _BASE_DIGITS // 2 + 1 if weight >= 0 else 1 - (-weight * _BASE_DIGITS) // 2
+    result_digits = weight * BASE_DIGITS // 2 + 1 if weight >= 0 else 1 - (-weight * BASE_DIGITS) // 2
     scale = _clamp_scale(SIGNIFICANT_DIGITS_MIN - result_digits, scale_of(value))
-    shifted = int(EXACT.scaleb(value, 2 * scale + 2))
-    root = (math.isqrt(shifted) + 5) // 10
-    return EXACT.scaleb(Decimal(root), -scale)
+    return square_root(value, scale)
 
 
 @scalar("exp(numeric)", "numeric_exp(numeric)")
@@ -332,16 +322,16 @@ def _logarithm_weight(value: Decimal) -> int:
         if not distance:
             return 0
         weight, digits = leading(distance)
-        return weight * _BASE_DIGITS + int(math.log10(digits[0]))
+        return weight * BASE_DIGITS + int(math.log10(digits[0]))
     weight, digits = leading(value)
-    number, exponent = float(digits[0]), weight * _BASE_DIGITS
+    number, exponent = float(digits[0]), weight * BASE_DIGITS
     if _digit_count(value) > 1:
         number = number * 10000 + digits[1]
-        exponent -= _BASE_DIGITS
+        exponent -= BASE_DIGITS
     return int(math.log10(abs(math.log(number) + exponent * _LN_10)))
 
 
-def _check_logarithm(value: Decimal) -> None:
+def check_logarithm(value: Decimal | float) -> None:
     if value < 0:
         raise SqlError("2201E", "cannot take logarithm of a negative number")
     if not value:
@@ -352,7 +342,7 @@ def _check_logarithm(value: Decimal) -> None:
 def numeric_natural_logarithm(value: Decimal) -> Decimal:
     if value.is_nan():
         return value
-    _check_logarithm(value)
+    check_logarithm(value)
     if value.is_infinite():
         return value
     scale = _clamp_scale(SIGNIFICANT_DIGITS_MIN - _logarithm_weight(value), scale_of(value))
@@ -365,8 +355,8 @@ def numeric_logarithm(base: Decimal, value: Decimal) -> Decimal:
         return NAN
     if NEGATIVE_INFINITY in (base, value):
         raise SqlError("2201E", "cannot take logarithm of a negative number")
-    _check_logarithm(base)
-    _check_logarithm(value)
+    check_logarithm(base)
+    check_logarithm(value)
     if base.is_infinite():
         return NAN if value.is_infinite() else ZERO
     if value.is_infinite():
@@ -387,13 +377,15 @@ def numeric_logarithm_10(value: Decimal) -> Decimal:
 
 @scalar("numeric_power(numeric,numeric)", "power(numeric,numeric)", "pow(numeric,numeric)")
 def numeric_power(base: Decimal, exponent: Decimal) -> Decimal:
-    if not (base.is_finite() and exponent.is_finite()):
-        return _power_special(base, exponent)
+    if base.is_nan() or exponent.is_nan():
+        return ONE if base == 1 or exponent == 0 else NAN
     if not base and exponent < 0:
         raise SqlError("2201F", "zero raised to a negative power is undefined")
     is_whole = exponent == exponent.to_integral_value()
     if base < 0 and not is_whole:
         raise SqlError("2201F", "a negative number raised to a non-integer power yields a complex result")
+    if base.is_infinite() or exponent.is_infinite():
+        return _power_special(base, exponent)
     if is_whole and -(2**31) <= exponent < 2**31:
         return _whole_power(base, int(exponent), scale_of(exponent))
     if not base:
@@ -402,14 +394,6 @@ def numeric_power(base: Decimal, exponent: Decimal) -> Decimal:
 
 
 def _power_special(base: Decimal, exponent: Decimal) -> Decimal:
-    if base.is_nan():
-        return ONE if exponent == 0 else NAN
-    if exponent.is_nan():
-        return ONE if base == 1 else NAN
-    if base == 0 and exponent < 0:
-        raise SqlError("2201F", "zero raised to a negative power is undefined")
-    if base < 0 and exponent.is_finite() and exponent != exponent.to_integral_value():
-        raise SqlError("2201F", "a negative number raised to a non-integer power yields a complex result")
     if base == 1 or exponent == 0:
         return ONE
     if base.is_infinite() and exponent.is_finite():
@@ -432,7 +416,7 @@ def _whole_power(base: Decimal, exponent: int, exponent_scale: int) -> Decimal:
         mantissa = float(digits[0])
         for digit in digits[1:count]:
             mantissa = mantissa * 10000 + digit
-        estimate = exponent * (math.log10(mantissa) + (weight - count + 1) * _BASE_DIGITS)
+        estimate = exponent * (math.log10(mantissa) + (weight - count + 1) * BASE_DIGITS)
     if estimate > INTEGER_DIGITS_MAX:
         raise numeric_overflow()
     if estimate + 1 < -DISPLAY_SCALE_MAX:
@@ -466,32 +450,23 @@ def _real_power(base: Decimal, exponent: Decimal, is_whole: bool) -> Decimal:
     return _finish(round_to_scale(result, scale))
 
 
-@scalar("width_bucket(numeric,numeric,numeric,int4)")
-def numeric_width_bucket(operand: Decimal, low: Decimal, high: Decimal, count: int) -> int:
+def outer_bucket(operand: Decimal | float, low: Decimal | float, high: Decimal | float, count: int) -> int | None:
+    """Check the arguments of width_bucket. Return the bucket of an operand outside the bounds, or else None."""
     if count <= 0:
         raise SqlError("2201G", "count must be greater than zero")
-    if operand.is_nan() or low.is_nan() or high.is_nan():
+    if operand != operand or low != low or high != high:
         raise SqlError("2201G", "operand, lower bound, and upper bound cannot be NaN")
-    if low.is_infinite() or high.is_infinite():
+    if low in (math.inf, -math.inf) or high in (math.inf, -math.inf):
         raise SqlError("2201G", "lower and upper bounds must be finite")
     if low == high:
         raise SqlError("2201G", "lower bound cannot equal upper bound")
-    if low < high:
-        if operand < low:
-            return 0
-        if operand >= high:
-            return _bucket_checked(count + 1)
-        distance, width = EXACT.subtract(operand, low), EXACT.subtract(high, low)
-    else:
-        if operand > low:
-            return 0
-        if operand <= high:
-            return _bucket_checked(count + 1)
-        distance, width = EXACT.subtract(low, operand), EXACT.subtract(low, high)
+    is_before, is_after = (operand < low, operand >= high) if low < high else (operand > low, operand <= high)
+    return 0 if is_before else int4_checked(count + 1) if is_after else None
+
+
+@scalar("width_bucket(numeric,numeric,numeric,int4)")
+def numeric_width_bucket(operand: Decimal, low: Decimal, high: Decimal, count: int) -> int:
+    if (bucket := outer_bucket(operand, low, high, count)) is not None:
+        return bucket
+    distance, width = EXACT.subtract(operand, low), EXACT.subtract(high, low)
     return int(EXACT.divide_int(EXACT.multiply(distance, Decimal(count)), width)) + 1
-
-
-def _bucket_checked(bucket: int) -> int:
-    if bucket >= 2**31:
-        raise SqlError("22003", "integer out of range")
-    return bucket

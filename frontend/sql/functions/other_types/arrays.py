@@ -7,10 +7,11 @@ their type's hash key, which makes membership tests set lookups.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from frontend.builtin.registry import scalar, set_returning
+from frontend.builtin.registry import scalar, set_returning, unchanged
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
@@ -33,12 +34,8 @@ def lower_bound(oid: int) -> int:
     return 0 if oid in (oids.INT2VECTOR, oids.OIDVECTOR) else 1
 
 
-def _same(value: Any) -> Any:
-    return value
-
-
 def _key(array_type: int, collator: Collator | None) -> Callable[[Any], Any]:
-    return equality_key(element_type(array_type), collator) or _same
+    return equality_key(element_type(array_type), collator) or unchanged
 
 
 # ── shape ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -76,10 +73,7 @@ def array_upper(array: Array, dimension: int, *, argument_types: Types, result_t
 
 @scalar("cardinality(anyarray)")
 def cardinality(array: Array) -> int:
-    size = 1
-    for length in dimensions(array) or [0]:
-        size *= length
-    return size
+    return math.prod(dimensions(array) or [0])
 
 
 # ── construction ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -225,18 +219,13 @@ def trim_array(array: Array, count: int) -> Array:
 
 def _positions(array: Array, value: Any, array_type: int, collator: Collator | None) -> Iterable[int]:
     if len(dimensions(array)) > 1:
-        raise unsupported_search()
+        raise SqlError("0A000", "searching for elements in multidimensional arrays is not supported")
     low = lower_bound(array_type)
     if value is None:
         return (place + low for place, item in enumerate(array) if item is None)
     key = _key(array_type, collator)
     wanted = key(value)
     return (place + low for place, item in enumerate(array) if item is not None and key(item) == wanted)
-
-
-def unsupported_search() -> SqlError:
-    """Build the 0A000 error that PostgreSQL also raises for a search in a multidimensional array."""
-    return SqlError("0A000", "searching for elements in multidimensional arrays is not supported")
 
 
 @scalar("array_position(anycompatiblearray,anycompatible)", typed=True)

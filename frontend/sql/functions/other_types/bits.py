@@ -11,13 +11,6 @@ from frontend.evaluation.large_values import check_value_size
 from frontend.sql.functions.aggregation.aggregates import Folded
 from frontend.types.bits import BITS_MAX, bits_of
 
-INT4_MAX = 2**31 - 1
-
-
-@scalar("length(bit)", "bit_length(bit)", inline="len({0})")
-def length(bits: str) -> int:
-    return len(bits)
-
 
 @scalar("octet_length(bit)")
 def octet_length(bits: str) -> int:
@@ -77,32 +70,6 @@ def concatenate(left: str, right: str) -> str:
 
 
 # ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-@scalar("substring(bit,int4)")
-def substring_from(bits: str, start: int) -> str:
-    return bits[max(start - 1, 0) :]
-
-
-@scalar("substring(bit,int4,int4)")
-def substring(bits: str, start: int, count: int) -> str:
-    if count < 0:
-        raise SqlError("22011", "negative substring length not allowed")
-    return bits[max(start - 1, 0) : max(start - 1 + count, 0)]
-
-
-@scalar("overlay(bit,bit,int4)")
-def overlay_all(bits: str, new: str, start: int) -> str:
-    return overlay(bits, new, start, len(new))
-
-
-@scalar("overlay(bit,bit,int4,int4)")
-def overlay(bits: str, new: str, start: int, count: int) -> str:
-    if start <= 0:
-        raise SqlError("22011", "negative substring length not allowed")
-    if start + count > INT4_MAX:
-        raise SqlError("22003", "integer out of range")
-    return bits[: start - 1] + new + bits[max(start - 1 + count, 0) :]
 
 
 @scalar("position(bit,bit)")

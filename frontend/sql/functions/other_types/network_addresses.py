@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable
+from functools import partial
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
@@ -96,24 +97,14 @@ def _contains(outer: bytes, inner: bytes, *, strictly: bool) -> bool:
     return masked(address, length) == masked(other, length)
 
 
-@scalar("network_sup(inet,inet)")
+@scalar("network_sup(inet,inet)", commuted="network_sub(inet,inet)")
 def contains(left: bytes, right: bytes) -> bool:
     return _contains(left, right, strictly=True)
 
 
-@scalar("network_supeq(inet,inet)")
+@scalar("network_supeq(inet,inet)", commuted="network_subeq(inet,inet)")
 def contains_or_equals(left: bytes, right: bytes) -> bool:
     return _contains(left, right, strictly=False)
-
-
-@scalar("network_sub(inet,inet)")
-def is_contained(left: bytes, right: bytes) -> bool:
-    return _contains(right, left, strictly=True)
-
-
-@scalar("network_subeq(inet,inet)")
-def is_contained_or_equal(left: bytes, right: bytes) -> bool:
-    return _contains(right, left, strictly=False)
 
 
 @scalar("network_overlap(inet,inet)")
@@ -161,6 +152,7 @@ _bitwise("inetand(inet,inet)", "AND", operator.and_)
 _bitwise("inetor(inet,inet)", "OR", operator.or_)
 
 
+@scalar("inetpl(inet,int8)", commuted="int8pl_inet(int8,inet)")
 def _moved(value: bytes, by: int) -> bytes:
     address, length = unpack(value)
     moved = int.from_bytes(address, "big") + by
@@ -171,16 +163,6 @@ def _moved(value: bytes, by: int) -> bytes:
 
 def _out_of_range() -> SqlError:
     return SqlError("22003", "result is out of range")
-
-
-@scalar("inetpl(inet,int8)")
-def add(value: bytes, by: int) -> bytes:
-    return _moved(value, by)
-
-
-@scalar("int8pl_inet(int8,inet)")
-def add_reversed(by: int, value: bytes) -> bytes:
-    return _moved(value, by)
 
 
 @scalar("inetmi_int8(inet,int8)")
@@ -230,14 +212,8 @@ def mac_not(value: bytes) -> bytes:
     return _combine(operator.xor, value, b"\xff" * len(value))
 
 
-@scalar("macaddr_and(macaddr,macaddr)", "macaddr8_and(macaddr8,macaddr8)")
-def mac_and(left: bytes, right: bytes) -> bytes:
-    return _combine(operator.and_, left, right)
-
-
-@scalar("macaddr_or(macaddr,macaddr)", "macaddr8_or(macaddr8,macaddr8)")
-def mac_or(left: bytes, right: bytes) -> bytes:
-    return _combine(operator.or_, left, right)
+scalar("macaddr_and(macaddr,macaddr)", "macaddr8_and(macaddr8,macaddr8)")(partial(_combine, operator.and_))
+scalar("macaddr_or(macaddr,macaddr)", "macaddr8_or(macaddr8,macaddr8)")(partial(_combine, operator.or_))
 
 
 @scalar("macaddr8_set7bit(macaddr8)")

@@ -10,10 +10,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from decimal import Decimal
-from typing import Any, Protocol
+from typing import Any
 
 from frontend.builtin.procs import type_name
-from frontend.builtin.registry import Accumulator, aggregate, scalar, set_returning
+from frontend.builtin.registry import aggregate, scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import check_element_count
 from frontend.sql.functions.numeric.numeric_operators import numeric_subtract
@@ -25,11 +25,7 @@ Either = Range | Multirange
 Types = tuple[int, ...]
 
 
-class _Call(Protocol):
-    def __call__(self, *arguments: Any, argument_types: Types, result_type: int) -> Any: ...
-
-
-def _typed(function: Callable[..., Any]) -> _Call:
+def _typed(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `function` so that it receives the call's `RangeType` as its first argument."""
 
     def call(*arguments: Any, argument_types: Types, result_type: int) -> Any:
@@ -63,10 +59,6 @@ def construct(kind: RangeType, lower: Any, upper: Any, *bounds: str | None) -> R
     return kind.make(lower, upper, brackets)
 
 
-def _multirange_of_none() -> Multirange:
-    return ()
-
-
 def _multirange_of_array(kind: RangeType, array: list[Any]) -> Multirange:
     if array and isinstance(array[0], list):
         raise SqlError("21000", "multiranges cannot be constructed from multidimensional arrays")
@@ -81,7 +73,7 @@ for _kind in RANGE_TYPES.values():
     # The numrange and nummultirange constructors also serve user-defined range types
     # (frontend/sql/binder/range_constructors.py).
     scalar(f"{_name}({_bound},{_bound})", f"{_name}({_bound},{_bound},text)", typed=True)(_typed(construct))
-    scalar(f"{_multirange}()")(_multirange_of_none)
+    scalar(f"{_multirange}()")(tuple)
     scalar(f"{_multirange}({_name})")(_members)
     scalar(f"{_multirange}(_{_name})", typed=True)(_typed(_multirange_of_array))
 
@@ -311,17 +303,8 @@ class RangeIntersection:
         return self.value
 
 
-def _accumulator(create: Callable[[RangeType], Accumulator]) -> Callable[..., Accumulator]:
-    def create_typed(*, argument_types: Types, result_type: int) -> Accumulator:
-        return create(range_type_among(argument_types))
-
-    return create_typed
-
-
-aggregate("range_agg(anyrange)", "range_agg(anymultirange)", typed=True)(_accumulator(RangeUnion))
-aggregate("range_intersect_agg(anyrange)", "range_intersect_agg(anymultirange)", typed=True)(
-    _accumulator(RangeIntersection)
-)
+aggregate("range_agg(anyrange)", "range_agg(anymultirange)", typed=True)(_typed(RangeUnion))
+aggregate("range_intersect_agg(anyrange)", "range_intersect_agg(anymultirange)", typed=True)(_typed(RangeIntersection))
 
 
 # ── distances between bounds ────────────────────────────────────────────────────────────────────────────────────────

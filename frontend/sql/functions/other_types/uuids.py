@@ -24,7 +24,7 @@ _MILLISECONDS_MAX = 1 << 48
 _newest_ns = 0
 
 
-@scalar("gen_random_uuid()", "uuidv4()")
+@scalar("gen_random_uuid()", "uuidv4()", "pgcrypto.gen_random_uuid()", "uuid-ossp.uuid_generate_v4()")
 def gen_random_uuid() -> str:
     return str(uuid.uuid4())
 

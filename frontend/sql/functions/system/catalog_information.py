@@ -103,14 +103,9 @@ def _comment(context: Context, oid: int, class_name: str | None, sub_object: int
     return None
 
 
-@scalar("obj_description(oid,name)", context=True)
-def obj_description(context: Context, oid: int, class_name: str) -> str | None:
+@scalar("obj_description(oid)", "obj_description(oid,name)", context=True)
+def obj_description(context: Context, oid: int, class_name: str | None = None) -> str | None:
     return _comment(context, oid, class_name, 0)
-
-
-@scalar("obj_description(oid)", context=True)
-def obj_description_any(context: Context, oid: int) -> str | None:
-    return _comment(context, oid, None, 0)
 
 
 @scalar("col_description(oid,int4)", context=True)

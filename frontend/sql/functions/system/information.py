@@ -20,6 +20,7 @@ from frontend.settings.profiles import profile_of
 from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.types import Types
 from frontend.sql.dsql.checks import check_parameter
+from frontend.sql.functions.numeric.numbers import int8_checked, truncated_quotient
 from frontend.sql.functions.numeric.numeric_division import EXACT
 from frontend.sql.parser.statements import parse_type
 from frontend.sql.system_catalog.object_ddl import type_text
@@ -101,7 +102,6 @@ def current_query(context: Context) -> str:
 @scalar("inet_server_addr()", "inet_server_port()")
 def no_address() -> None:
     """Return NULL, as for a Unix socket: the session does not know which address the client connected to."""
-    return
 
 
 @scalar(
@@ -302,8 +302,6 @@ def _numeric_size(value: Decimal) -> int:
     """Return the size in bytes of a numeric in PostgreSQL's format: header and base-10,000 digits."""
     if not value.is_finite() or not value:
         return _VARLENA_HEADER + _NUMERIC_HEADER
-    exponent = value.as_tuple().exponent
-    assert isinstance(exponent, int)
     first = value.adjusted() // 4
     normalized = EXACT.normalize(value)
     last_exponent = normalized.as_tuple().exponent
@@ -350,10 +348,6 @@ _SIZE_UNITS: tuple[tuple[str, int, bool, int], ...] = (
 )
 
 
-def _truncated_quotient(value: int, divisor: int) -> int:
-    return -(-value // divisor) if value < 0 else value // divisor
-
-
 @scalar("pg_size_pretty(int8)")
 def pg_size_pretty(size: int) -> str:
     amount, unit = _in_units(size)
@@ -364,10 +358,10 @@ def _in_units(size: int) -> tuple[int, str]:
     for place, (unit, limit, rounds, bits) in enumerate(_SIZE_UNITS):
         if place == len(_SIZE_UNITS) - 1 or abs(size) < limit:
             if rounds:
-                size = _truncated_quotient(size + (-1 if size < 0 else 1), 2)
+                size = truncated_quotient(size + (-1 if size < 0 else 1), 2)
             return size, unit
         _, _, next_rounds, next_bits = _SIZE_UNITS[place + 1]
-        size = _truncated_quotient(size, 1 << next_bits - bits - next_rounds + rounds)
+        size = truncated_quotient(size, 1 << next_bits - bits - next_rounds + rounds)
     raise AssertionError("the last unit has no limit")
 
 
@@ -405,10 +399,7 @@ def pg_size_bytes(text: str) -> int:
     size = EXACT.multiply(parse_numeric(found[1]), Decimal(1 << bits))
     if size.is_infinite():
         raise SqlError("22003", "value overflows numeric format")
-    value = int(EXACT.to_integral_value(size))
-    if not -(2**63) <= value < 2**63:
-        raise SqlError("22003", "bigint out of range")
-    return value
+    return int8_checked(int(EXACT.to_integral_value(size)))
 
 
 # ── sequences ───────────────────────────────────────────────────────────────────────────────────────────────────────

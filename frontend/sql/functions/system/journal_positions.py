@@ -104,27 +104,13 @@ def pg_control_checkpoint(context: Context) -> Iterator[tuple[Any, ...]]:
 @scalar(
     "pg_logical_emit_message(bool,text,text)",
     "pg_logical_emit_message(bool,text,text,bool)",
-    context=True,
-    blocking=True,
-)
-def emit_text(
-    context: Context, is_transactional: bool, prefix: str, content: str, flush: bool = False
-) -> Generator[float, None, int]:
-    return context.system.emit_message(is_transactional, prefix, content.encode())
-
-
-@scalar(
     "pg_logical_emit_message(bool,text,bytea)",
     "pg_logical_emit_message(bool,text,bytea,bool)",
     context=True,
     blocking=True,
 )
-def emit_bytes(
-    context: Context, is_transactional: bool, prefix: str, content: bytes, flush: bool = False
+def emit_message(
+    context: Context, is_transactional: bool, prefix: str, content: str | bytes, flush: bool = False
 ) -> Generator[float, None, int]:
-    """Emit a logical decoding message and return its LSN.
-
-    `flush` is ignored: a message is always durable once the function returns or, if it is transactional, once the
-    transaction commits.
-    """
-    return context.system.emit_message(is_transactional, prefix, content)
+    data = content.encode() if isinstance(content, str) else content
+    return context.system.emit_message(is_transactional, prefix, data)

@@ -5,6 +5,7 @@ The output plugin is pgoutput, whose messages are binary. Any waiting for the jo
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from frontend.builtin.registry import scalar, set_returning
@@ -51,34 +52,6 @@ def pg_copy_logical_replication_slot(
     return _SlotAndLsn((name, (yield from context.system.slots.copy(source, name, plugin, is_temporary))))
 
 
-@set_returning("pg_logical_slot_get_binary_changes(name,pg_lsn,int4,_text)", context=True, blocking=True)
-def pg_logical_slot_get_binary_changes(
-    context: Context, name: str | None, upto_lsn: int | None, count_max: int | None, options: list[Any] | None
-) -> Steps[list[ChangeRow]]:
-    return _changes(context, name, upto_lsn, count_max, options, consumes=True)
-
-
-@set_returning("pg_logical_slot_peek_binary_changes(name,pg_lsn,int4,_text)", context=True, blocking=True)
-def pg_logical_slot_peek_binary_changes(
-    context: Context, name: str | None, upto_lsn: int | None, count_max: int | None, options: list[Any] | None
-) -> Steps[list[ChangeRow]]:
-    return _changes(context, name, upto_lsn, count_max, options, consumes=False)
-
-
-@set_returning("pg_logical_slot_get_changes(name,pg_lsn,int4,_text)", context=True, blocking=True)
-def pg_logical_slot_get_changes(
-    context: Context, name: str | None, upto_lsn: int | None, count_max: int | None, options: list[Any] | None
-) -> Steps[list[ChangeRow]]:
-    return _reject_text_output(context, name, options, "pg_logical_slot_get_changes")
-
-
-@set_returning("pg_logical_slot_peek_changes(name,pg_lsn,int4,_text)", context=True, blocking=True)
-def pg_logical_slot_peek_changes(
-    context: Context, name: str | None, upto_lsn: int | None, count_max: int | None, options: list[Any] | None
-) -> Steps[list[ChangeRow]]:
-    return _reject_text_output(context, name, options, "pg_logical_slot_peek_changes")
-
-
 @scalar("pg_export_snapshot()", context=True, blocking=True)
 def pg_export_snapshot(context: Context) -> Steps[str]:
     return context.system.slots.export_snapshot()
@@ -98,7 +71,13 @@ def _changes(
 
 
 def _reject_text_output(
-    context: Context, name: str | None, options: list[Any] | None, function: str
+    context: Context,
+    name: str | None,
+    upto_lsn: int | None,
+    count_max: int | None,
+    options: list[Any] | None,
+    *,
+    function: str,
 ) -> Steps[list[ChangeRow]]:
     """Validate the slot and options, then raise 0A000 because the text functions cannot return binary output."""
     slot, pairs = _checked(name, options)
@@ -107,6 +86,16 @@ def _reject_text_output(
         "0A000",
         f'logical decoding output plugin "pgoutput" produces binary output, but function '
         f'"{function}(name,pg_lsn,integer,text[])" expects textual data',
+    )
+
+
+for _verb in ("get", "peek"):
+    _name, _arguments = f"pg_logical_slot_{_verb}", "(name,pg_lsn,int4,_text)"
+    set_returning(f"{_name}_binary_changes{_arguments}", context=True, blocking=True)(
+        partial(_changes, consumes=_verb == "get")
+    )
+    set_returning(f"{_name}_changes{_arguments}", context=True, blocking=True)(
+        partial(_reject_text_output, function=f"{_name}_changes")
     )
 
 

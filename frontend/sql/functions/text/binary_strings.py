@@ -10,13 +10,13 @@ import binascii
 import hashlib
 import re
 import zlib
+from functools import partial
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import check_value_size
-from frontend.sql.functions.text.strings import overlay_at, substring_bounds
 from frontend.types import encodings
-from frontend.types.characters import decode_utf8, parse_bytea
+from frontend.types.characters import decode_utf8, parse_bytea, parse_hexadecimal
 from frontend.types.encodings import Encoding, find_encoding
 from storage.encoding.ascii_case import lower_ascii
 
@@ -29,45 +29,9 @@ def byteacat(left: bytes, right: bytes) -> bytes:
     return left + right
 
 
-@scalar("length(bytea)", "octet_length(bytea)", inline="len({0})")
-def length(data: bytes) -> int:
-    return len(data)
-
-
 @scalar("bit_length(bytea)")
 def bit_length(data: bytes) -> int:
     return 8 * len(data)
-
-
-@scalar("substring(bytea,int4,int4)", "substr(bytea,int4,int4)")
-def substring(data: bytes, start: int, count: int) -> bytes:
-    first, end = substring_bounds(start, count)
-    return data[first:end]
-
-
-@scalar("substring(bytea,int4)", "substr(bytea,int4)")
-def substring_from(data: bytes, start: int) -> bytes:
-    return data[max(start - 1, 0) :]
-
-
-@scalar("overlay(bytea,bytea,int4,int4)")
-def overlay(data: bytes, replacement: bytes, start: int, count: int) -> bytes:
-    return bytes(overlay_at(data, replacement, start, count))
-
-
-@scalar("overlay(bytea,bytea,int4)")
-def overlay_whole(data: bytes, replacement: bytes, start: int) -> bytes:
-    return bytes(overlay_at(data, replacement, start, len(replacement)))
-
-
-@scalar("reverse(bytea)")
-def reverse(data: bytes) -> bytes:
-    return data[::-1]
-
-
-@scalar("position(bytea,bytea)")
-def position(data: bytes, part: bytes) -> int:
-    return data.find(part) + 1
 
 
 # ── bytes and bits ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -113,11 +77,6 @@ def bit_count(data: bytes) -> int:
 # ── digests ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@scalar("crc32(bytea)")
-def crc32(data: bytes) -> int:
-    return zlib.crc32(data)
-
-
 @scalar("md5(text)")
 def md5_of_text(text: str) -> str:
     return hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
@@ -128,24 +87,13 @@ def md5(data: bytes) -> str:
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
 
 
-@scalar("sha224(bytea)")
-def sha224(data: bytes) -> bytes:
-    return hashlib.sha224(data).digest()
+def _digest(algorithm: str, data: bytes) -> bytes:
+    return hashlib.new(algorithm, data).digest()
 
 
-@scalar("sha256(bytea)")
-def sha256(data: bytes) -> bytes:
-    return hashlib.sha256(data).digest()
-
-
-@scalar("sha384(bytea)")
-def sha384(data: bytes) -> bytes:
-    return hashlib.sha384(data).digest()
-
-
-@scalar("sha512(bytea)")
-def sha512(data: bytes) -> bytes:
-    return hashlib.sha512(data).digest()
+for _algorithm in ("sha224", "sha256", "sha384", "sha512"):
+    scalar(f"{_algorithm}(bytea)")(partial(_digest, _algorithm))
+scalar("crc32(bytea)")(zlib.crc32)
 
 
 # ── encode and decode ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -153,16 +101,7 @@ def sha512(data: bytes) -> bytes:
 _BASE64_LINE = 76
 
 
-def _escape(data: bytes) -> str:
-    result = []
-    for octet in data:
-        if octet == 0 or octet >= 128:
-            result.append(f"\\{octet:03o}")
-        elif octet == 92:
-            result.append("\\\\")
-        else:
-            result.append(chr(octet))
-    return "".join(result)
+_ESCAPES = {octet: f"\\{octet:03o}" for octet in (0, *range(128, 256))} | {ord("\\"): "\\\\"}
 
 
 @scalar("encode(bytea,text)")
@@ -172,7 +111,7 @@ def encode(data: bytes, format_name: str) -> str:
     if name == "hex":
         return data.hex()
     if name == "escape":
-        return _escape(data)
+        return data.decode("latin-1").translate(_ESCAPES)
     if name == "base64":
         text = base64.b64encode(data).decode()
         return "\n".join(text[place : place + _BASE64_LINE] for place in range(0, len(text), _BASE64_LINE))
@@ -203,26 +142,11 @@ def _decode_base64(text: str) -> bytes:
         raise SqlError("22023", 'unexpected "=" while decoding base64 sequence') from None
 
 
-def _decode_hexadecimal(text: str) -> bytes:
-    digits: list[int] = []
-    for character in text:
-        if character in " \t\n\r":
-            if len(digits) % 2:
-                raise SqlError("22023", f'invalid hexadecimal digit: "{character}"')
-            continue
-        if character not in "0123456789abcdefABCDEF":
-            raise SqlError("22023", f'invalid hexadecimal digit: "{character}"')
-        digits.append(int(character, 16))
-    if len(digits) % 2:
-        raise SqlError("22023", "invalid hexadecimal data: odd number of digits")
-    return bytes(high << 4 | low for high, low in zip(digits[::2], digits[1::2], strict=True))
-
-
 @scalar("decode(text,text)")
 def decode(text: str, format_name: str) -> bytes:
     name = lower_ascii(format_name)
     if name == "hex":
-        return _decode_hexadecimal(text)
+        return parse_hexadecimal(text)
     if name == "base64":
         return _decode_base64(text)
     if name == "escape":

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
@@ -224,7 +225,8 @@ def bytea_like_escape(pattern: bytes, escape: bytes) -> bytes:
 _SEPARATORS = ("){1,1}?(", "){1,1}(?:")
 
 
-def _similar_expression(pattern: str, escape: str) -> str:
+@scalar("similar_to_escape(text)", "similar_to_escape(text,text)")
+def _similar_expression(pattern: str, escape: str = "\\") -> str:
     """Translate a SIMILAR TO pattern into an advanced regular expression (ARE)."""
     if len(escape) > 1:
         raise _invalid_escape()
@@ -260,16 +262,6 @@ def _similar_expression(pattern: str, escape: str) -> str:
     return "".join(result)
 
 
-@scalar("similar_to_escape(text,text)")
-def similar_to_escape(pattern: str, escape: str) -> str:
-    return _similar_expression(pattern, escape)
-
-
-@scalar("similar_to_escape(text)")
-def similar_to_escape_default(pattern: str) -> str:
-    return _similar_expression(pattern, "\\")
-
-
 @scalar("similar_escape(text,text)")
 def similar_escape(pattern: str | None, escape: str | None) -> str | None:
     return None if pattern is None else _similar_expression(pattern, "\\" if escape is None else escape)
@@ -295,42 +287,25 @@ def substring_similar(text: str, pattern: str, escape: str, *, base: Flags = DEF
 # ── regular expressions ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _match_maker(flags: Flags) -> Callable[..., Matcher]:
-    return lambda pattern, base=flags: compile_expression(pattern, base).matches
+def _register_match_operators(infix: str, flags: Flags) -> None:
+    """Register ~ and !~, or their variants that ignore case, for each string type."""
+
+    def matcher(pattern: str, base: Flags = flags) -> Matcher:
+        return compile_expression(pattern, base).matches
+
+    def matches(text: str, pattern: str, *, base: Flags = flags) -> bool:
+        return compile_expression(pattern, base).matches(text)
+
+    def differs(text: str, pattern: str, *, base: Flags = flags) -> bool:
+        return not compile_expression(pattern, base).matches(text)
+
+    for kind in ("text", "name", "bpchar"):
+        scalar(f"{kind}{infix}regexeq({kind},text)", precompile=matcher)(matches)
+        scalar(f"{kind}{infix}regexne({kind},text)", precompile=_negated(matcher))(differs)
 
 
-@scalar(
-    "textregexeq(text,text)",
-    "nameregexeq(name,text)",
-    "bpcharregexeq(bpchar,text)",
-    precompile=_match_maker(DEFAULT_FLAGS),
-)
-def regex_matches(text: str, pattern: str, *, base: Flags = DEFAULT_FLAGS) -> bool:
-    return compile_expression(pattern, base).matches(text)
-
-
-@scalar(
-    "textregexne(text,text)", "nameregexne(name,text)", "bpcharregexne(bpchar,text)",
-    precompile=_negated(_match_maker(DEFAULT_FLAGS)),
-)  # fmt: skip
-def regex_differs(text: str, pattern: str, *, base: Flags = DEFAULT_FLAGS) -> bool:
-    return not compile_expression(pattern, base).matches(text)
-
-
-@scalar(
-    "texticregexeq(text,text)", "nameicregexeq(name,text)", "bpcharicregexeq(bpchar,text)",
-    precompile=_match_maker(_IGNORE_CASE),
-)  # fmt: skip
-def regex_matches_ignoring_case(text: str, pattern: str, *, base: Flags = _IGNORE_CASE) -> bool:
-    return compile_expression(pattern, base).matches(text)
-
-
-@scalar(
-    "texticregexne(text,text)", "nameicregexne(name,text)", "bpcharicregexne(bpchar,text)",
-    precompile=_negated(_match_maker(_IGNORE_CASE)),
-)  # fmt: skip
-def regex_differs_ignoring_case(text: str, pattern: str, *, base: Flags = _IGNORE_CASE) -> bool:
-    return not compile_expression(pattern, base).matches(text)
+_register_match_operators("", DEFAULT_FLAGS)
+_register_match_operators("ic", _IGNORE_CASE)
 
 
 def _options(base: Flags, letters: str, function: str, hint: str | None = None) -> Flags:
@@ -423,6 +398,7 @@ def regexp_replace_flags(text: str, pattern: str, replacement: str, flags: str, 
 
 @scalar(
     "regexp_replace(text,text,text,int4,int4,text)",
+    "regexp_replace(text,text,text,int4)",
     "regexp_replace(text,text,text,int4,int4)",
 )
 def regexp_replace_extended(
@@ -430,7 +406,7 @@ def regexp_replace_extended(
     pattern: str,
     replacement: str,
     start: int,
-    occurrence: int,
+    occurrence: int = 1,
     flags: str = "",
     *,
     base: Flags = DEFAULT_FLAGS,
@@ -440,11 +416,6 @@ def regexp_replace_extended(
         raise _bad_parameter("n", occurrence)
     options = apply_options(base, flags.replace("g", ""))
     return _replace(text, compile_expression(pattern, options), replacement, start, occurrence)
-
-
-@scalar("regexp_replace(text,text,text,int4)")
-def regexp_replace_from(text: str, pattern: str, replacement: str, start: int, *, base: Flags = DEFAULT_FLAGS) -> str:
-    return regexp_replace_extended(text, pattern, replacement, start, 1, base=base)
 
 
 def _captures(found: Match) -> list[str | None]:
@@ -505,10 +476,7 @@ def _existing_group(expression: Expression, group: int) -> int:
 
 
 def _nth(expression: Expression, text: str, start: int, occurrence: int) -> Match | None:
-    for number, found in enumerate(expression.find_all(text, start - 1), 1):
-        if number == occurrence:
-            return found
-    return None
+    return next(islice(expression.find_all(text, start - 1), occurrence - 1, None), None)
 
 
 @scalar(

@@ -14,6 +14,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, AnyStr
 
 from frontend.builtin.keywords import quote_identifier, quote_literal
@@ -22,6 +23,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import TEXT_BYTES_MAX, VALUE_BYTES_MAX, call_costly, check_value_size, joined
 from frontend.sql.functions.text_output import cast_to_text, element_type, output_function, output_text, types_for
+from frontend.types.arrays import flatten
 from frontend.types.character_types import ASCII
 from frontend.types.integers import parse_integer, saturating_int
 from storage.encoding.ascii_case import lower_ascii, upper_ascii
@@ -69,9 +71,8 @@ def concat_ws(
 # ── measures ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@scalar("length(text)", "char_length(text)", "character_length(text)", "textlen(text)", inline="len({0})")
-def length(text: str) -> int:
-    return len(text)
+scalar("length(text)", "char_length(text)", "character_length(text)", "textlen(text)", inline="len({0})")(len)
+scalar("length(bytea)", "octet_length(bytea)", "length(bit)", "bit_length(bit)", inline="len({0})")(len)
 
 
 @scalar("length(bpchar)", "char_length(bpchar)", "character_length(bpchar)")
@@ -99,28 +100,17 @@ scalar("initcap(text)")(ASCII.initcap)
 # ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def substring_bounds(start: int, count: int | None) -> tuple[int, int | None]:
-    """Convert SQL's substring arguments to Python slice bounds.
-
-    `start` is 1-based and may be zero or negative. A `count` of None means the rest of the string, and a negative one
-    raises 22011.
-    """
-    if count is None:
-        return max(start - 1, 0), None
-    end = start + count
-    if end < start:
+@scalar("substr(text,int4,int4)", "substr(bytea,int4,int4)")
+@scalar("substring(text,int4,int4)", "substring(bytea,int4,int4)", "substring(bit,int4,int4)")
+def substring(text: AnyStr, start: int, count: int) -> AnyStr:
+    if count < 0:
         raise SqlError("22011", "negative substring length not allowed")
-    return max(start - 1, 0), max(end - 1, 0)
+    return text[max(start - 1, 0) : max(start - 1 + count, 0)]
 
 
-@scalar("substring(text,int4,int4)", "substr(text,int4,int4)")
-def substring(text: str, start: int, count: int) -> str:
-    first, end = substring_bounds(start, count)
-    return text[first:end]
-
-
-@scalar("substring(text,int4)", "substr(text,int4)")
-def substring_from(text: str, start: int) -> str:
+@scalar("substr(text,int4)", "substr(bytea,int4)")
+@scalar("substring(text,int4)", "substring(bytea,int4)", "substring(bit,int4)")
+def substring_from(text: AnyStr, start: int) -> AnyStr:
     return text[max(start - 1, 0) :]
 
 
@@ -131,13 +121,13 @@ def left(text: str, count: int) -> str:
 
 @scalar("right(text,int4)")
 def right(text: str, count: int) -> str:
-    if count < 0:
-        return text[-count:]
     return text[-count:] if count else ""
 
 
-def overlay_at(whole: Any, replacement: Any, start: int, count: int) -> Any:
+@scalar(*[f"overlay({kind},{kind},int4{count})" for kind in ("text", "bytea", "bit") for count in ("", ",int4")])
+def overlay(whole: AnyStr, replacement: AnyStr, start: int, count: int | None = None) -> AnyStr:
     """Implement SQL's overlay for text and bytea: replace `count` units from the 1-based `start`."""
+    count = len(replacement) if count is None else count
     if start <= 0:
         raise SqlError("22011", "negative substring length not allowed")
     if start + count > 2**31 - 1:
@@ -145,18 +135,8 @@ def overlay_at(whole: Any, replacement: Any, start: int, count: int) -> Any:
     return whole[: start - 1] + replacement + whole[max(start + count - 1, 0) :]
 
 
-@scalar("overlay(text,text,int4,int4)")
-def overlay(text: str, replacement: str, start: int, count: int) -> str:
-    return str(overlay_at(text, replacement, start, count))
-
-
-@scalar("overlay(text,text,int4)")
-def overlay_whole(text: str, replacement: str, start: int) -> str:
-    return str(overlay_at(text, replacement, start, len(replacement)))
-
-
-@scalar("strpos(text,text)", "position(text,text)")
-def strpos(text: str, part: str) -> int:
+@scalar("strpos(text,text)", "position(text,text)", "position(bytea,bytea)")
+def strpos(text: AnyStr, part: AnyStr) -> int:
     return text.find(part) + 1
 
 
@@ -213,39 +193,19 @@ def _too_long() -> SqlError:
     return SqlError("54000", "requested length too large")
 
 
-def _padding(missing: int, fill: str) -> str:
-    check_value_size(missing)
-    return (fill * (missing // len(fill) + 1))[:missing]
-
-
-@scalar("lpad(text,int4,text)")
-def lpad(text: str, width: int, fill: str) -> str:
-    width = max(width, 0)
+def _pad(is_left: bool, text: str, width: int, fill: str = " ") -> str:
     if 4 * width > TEXT_BYTES_MAX:  # A character takes up to four bytes.
         raise _too_long()
-    if width <= len(text):
-        return text[:width]
-    return _padding(width - len(text), fill) + text if fill else text
+    missing = width - len(text)
+    if missing <= 0 or not fill:
+        return text[: max(width, 0)]
+    check_value_size(missing)
+    padding = (fill * (missing // len(fill) + 1))[:missing]
+    return padding + text if is_left else text + padding
 
 
-@scalar("rpad(text,int4,text)")
-def rpad(text: str, width: int, fill: str) -> str:
-    width = max(width, 0)
-    if 4 * width > TEXT_BYTES_MAX:
-        raise _too_long()
-    if width <= len(text):
-        return text[:width]
-    return text + _padding(width - len(text), fill) if fill else text
-
-
-@scalar("lpad(text,int4)")
-def lpad_spaces(text: str, width: int) -> str:
-    return lpad(text, width, " ")
-
-
-@scalar("rpad(text,int4)")
-def rpad_spaces(text: str, width: int) -> str:
-    return rpad(text, width, " ")
+scalar("lpad(text,int4)", "lpad(text,int4,text)")(partial(_pad, True))
+scalar("rpad(text,int4)", "rpad(text,int4,text)")(partial(_pad, False))
 
 
 @scalar("repeat(text,int4)")
@@ -257,8 +217,8 @@ def repeat(text: str, count: int) -> str:
     return text * count
 
 
-@scalar("reverse(text)")
-def reverse(text: str) -> str:
+@scalar("reverse(text)", "reverse(bytea)")
+def reverse(text: AnyStr) -> AnyStr:
     return text[::-1]
 
 
@@ -303,34 +263,13 @@ def chr_of(code: int) -> str:
     return chr(code)
 
 
-@scalar("to_hex(int4)")
-def to_hex(number: int) -> str:
-    return f"{number & 0xFFFFFFFF:x}"
+def _unsigned_digits(base: str, modulus: int, number: int) -> str:
+    return format(number % modulus, base)
 
 
-@scalar("to_hex(int8)")
-def to_hex_bigint(number: int) -> str:
-    return f"{number & 0xFFFFFFFFFFFFFFFF:x}"
-
-
-@scalar("to_oct(int4)")
-def to_oct(number: int) -> str:
-    return f"{number & 0xFFFFFFFF:o}"
-
-
-@scalar("to_oct(int8)")
-def to_oct_bigint(number: int) -> str:
-    return f"{number & 0xFFFFFFFFFFFFFFFF:o}"
-
-
-@scalar("to_bin(int4)")
-def to_bin(number: int) -> str:
-    return f"{number & 0xFFFFFFFF:b}"
-
-
-@scalar("to_bin(int8)")
-def to_bin_bigint(number: int) -> str:
-    return f"{number & 0xFFFFFFFFFFFFFFFF:b}"
+for _name, _base in (("to_hex", "x"), ("to_oct", "o"), ("to_bin", "b")):
+    scalar(f"{_name}(int4)")(partial(_unsigned_digits, _base, 2**32))
+    scalar(f"{_name}(int8)")(partial(_unsigned_digits, _base, 2**64))
 
 
 # ── arrays of strings ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -361,14 +300,6 @@ def string_to_table(text: str | None, delimiter: str | None, null_text: str | No
     return string_to_array(text, delimiter, null_text) or ()
 
 
-def _leaves(array: list[Any]) -> Iterable[Any]:
-    for element in array:
-        if isinstance(element, list):
-            yield from _leaves(element)
-        else:
-            yield element
-
-
 @scalar("array_to_string(anyarray,text)", "array_to_string(anyarray,text,text)", context=True, typed=True)
 def array_to_string(
     context: Context,
@@ -383,7 +314,7 @@ def array_to_string(
     if array is None or delimiter is None:
         return None
     output = output_function(element_type(argument_types[0]), context)
-    texts = (null_text if element is None else output(element) for element in _leaves(array))
+    texts = (null_text if element is None else output(element) for element in flatten(array))
     return joined(delimiter, [text for text in texts if text is not None])
 
 
@@ -405,13 +336,10 @@ def quote_nullable(text: str | None) -> str:
 
 @scalar("quote_nullable(anyelement)", context=True, typed=True)
 def quote_any_nullable(context: Context, value: Any, *, argument_types: tuple[int, ...], result_type: int) -> str:
-    return (
-        "NULL"
-        if value is None
-        else quote_any_literal(context, value, argument_types=argument_types, result_type=result_type)
-    )
+    return "NULL" if value is None else quote_literal(cast_to_text(value, argument_types[0], context))
 
 
+_QUOTED_IDENTIFIER = re.compile(r'"((?:[^"]++|"")*+)"')
 _PLAIN_IDENTIFIER = re.compile(r"[a-zA-Z_\u0080-\U0010ffff][a-zA-Z0-9_$\u0080-\U0010ffff]*")
 
 
@@ -431,40 +359,25 @@ def parse_ident(text: str, strict: bool) -> list[str]:
         return place
 
     place = skip_space(place)
-    after_dot = False
     while True:
         if place < size and text[place] == '"':
-            name = ""
-            start = place + 1
-            while True:
-                end = text.find('"', start)
-                if end < 0:
-                    raise invalid("String has unclosed double quotes.")
-                name += text[start:end]
-                if text[end + 1 : end + 2] != '"':
-                    break
-                name += '"'
-                start = end + 2
-            place = end + 1
-            if not name:
+            if (quoted := _QUOTED_IDENTIFIER.match(text, place)) is None:
+                raise invalid("String has unclosed double quotes.")
+            if not quoted[1]:
                 raise invalid("Quoted identifier must not be empty.")
-            parts.append(name)
+            parts.append(quoted[1].replace('""', '"'))
+            place = quoted.end()
         elif plain := _PLAIN_IDENTIFIER.match(text, place):
             parts.append(lower_ascii(plain[0]))
             place = plain.end()
         elif place < size and text[place] == ".":
             raise invalid('No valid identifier before ".".')
-        elif after_dot:
-            raise invalid('No valid identifier after ".".')
         else:
-            raise invalid()
+            raise invalid('No valid identifier after ".".' if parts else None)
         place = skip_space(place)
         if place < size and text[place] == ".":
-            after_dot = True
             place = skip_space(place + 1)
-        elif place >= size:
-            return parts
-        elif strict:
+        elif strict and place < size:
             raise invalid()
         else:
             return parts
@@ -531,11 +444,9 @@ def format_text(
             width = numbered(width_digits)
         elif star is not None:
             if star_position is not None:
-                next_argument = positioned(star_position) + 1
-                value, oid = take(next_argument - 1)
-            else:
-                value, oid = take(next_argument)
-                next_argument += 1
+                next_argument = positioned(star_position)
+            value, oid = take(next_argument)
+            next_argument += 1
             width = _integer_argument(value, oid, context)
             if width < 0:
                 align_left = True

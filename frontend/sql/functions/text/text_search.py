@@ -324,15 +324,10 @@ def negate(query: bytes) -> bytes:
     return value_of(tree and Operation(tsquery.NOT, (tree,)))
 
 
-@scalar("tsq_mcontains(tsquery,tsquery)")
+@scalar("tsq_mcontains(tsquery,tsquery)", commuted="tsq_mcontained(tsquery,tsquery)")
 def contains(query: bytes, other: bytes) -> bool:
     outer, inner = ({term.lexeme for term in tsquery.terms(tree_of(each))} for each in (query, other))
     return inner <= outer
-
-
-@scalar("tsq_mcontained(tsquery,tsquery)")
-def is_contained(query: bytes, other: bytes) -> bool:
-    return contains(other, query)
 
 
 @scalar("numnode(tsquery)")
@@ -439,14 +434,8 @@ def _is_visible(kind: type[objects.Kind], context: Context, oid: int) -> bool | 
     return None if item is None else objects.is_visible(context, item)
 
 
-@scalar("pg_ts_config_is_visible(oid)", context=True)
-def is_configuration_visible(context: Context, oid: int) -> bool | None:
-    return _is_visible(TextSearchConfiguration, context, oid)
-
-
-@scalar("pg_ts_dict_is_visible(oid)", context=True)
-def is_dictionary_visible(context: Context, oid: int) -> bool | None:
-    return _is_visible(TextSearchDictionary, context, oid)
+scalar("pg_ts_config_is_visible(oid)", context=True)(partial(_is_visible, TextSearchConfiguration))
+scalar("pg_ts_dict_is_visible(oid)", context=True)(partial(_is_visible, TextSearchDictionary))
 
 
 scalar("tsvectorsend(tsvector)", context=True)(lambda context, vector: tsvector.BEHAVIOR.send(vector, context))

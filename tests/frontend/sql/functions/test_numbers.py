@@ -80,7 +80,7 @@ _C_LIBRARY = frozenset(
 _MODULES = frozenset(
     f"frontend.sql.functions.{name}"
     for name in ("numeric.numbers", "numeric.numeric_operators", "numeric.mathematics", "comparison_operators")
-) | {"_operator"}
+) | {"_operator", "builtins", "math", "frontend.builtin.registry"}
 _NOT_HERE = frozenset(["random", "setseed", "random_normal", "pg_sleep"])
 
 
@@ -95,7 +95,8 @@ def test_every_registered_numeric_function(connection: psycopg.Connection[Any]) 
         names = [procs.type_name(oid) for oid in proc.argument_types]
         if not names or len(names) > 2 or not all(name in VALUES for name in names) or proc.name in _NOT_HERE:
             continue
-        if proc.name == "factorial" or SCALARS[signature].call.__module__ not in _MODULES:
+        call = SCALARS[signature].call
+        if proc.name == "factorial" or getattr(call, "func", call).__module__ not in _MODULES:
             continue
         rows = list(itertools.product(*(VALUES[name] for name in names)))
         if len(rows) > 60:
