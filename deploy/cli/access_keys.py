@@ -11,20 +11,17 @@ from typing import TYPE_CHECKING
 import click
 
 from deploy.cli.errors import CommandError
+from deploy.cli.options import directory_option, file_option, option
 
 if TYPE_CHECKING:
     from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 
-_data = click.option(
-    "--data",
-    type=click.Path(path_type=Path, file_okay=False),
-    metavar="DIR",
-    help="Data directory of a node or of `boreal serve`.",
+_data = directory_option(
+    "--data", type=click.Path(path_type=Path, file_okay=False), help="Data directory of a node or of `boreal serve`."
 )
-_file = click.option(
+_file = file_option(
     "--file",
     type=click.Path(path_type=Path, dir_okay=False),
-    metavar="FILE",
     help="The node's access_keys_file, if that is set. Overrides --data.",
 )
 _json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -45,13 +42,12 @@ def access_key() -> None:
 @click.argument("name")
 @_data
 @_file
-@click.option("--account", default="000000000000", show_default=True, metavar="DIGITS", help="The user's account.")
-@click.option(
+@option("--account", default="000000000000", metavar="DIGITS", help="The user's account.")
+@option(
     "--action",
     "actions",
     multiple=True,
     default=["dsql:*"],
-    show_default=True,
     metavar="PATTERN",
     help="An action that the key may perform, such as dsql:DbConnect. Can be repeated.",
 )

@@ -19,6 +19,7 @@ from deploy import logs
 from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, key_warning, recorded_address, write_record
 from deploy.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
+from deploy.cli.options import file_option, json_option, option, seconds_option
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
@@ -43,18 +44,9 @@ class DefaultCommandGroup(click.Group):
 
 
 _target = click.argument("address", metavar="TARGET")
-_data = click.option(
-    "--data",
-    "data_directory",
-    default="./boreal-data",
-    show_default=True,
-    metavar="DIR",
-    help="Data directory of the node.",
-)
-key_option = click.option(
+_data = option("--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of the node.")
+key_option = file_option(
     "--key",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
     help="Secret key for an encrypted backup: a file from `boreal backup key` or age-keygen, or an SSH private key.",
 )
 restore_point_option = click.option(
@@ -63,7 +55,6 @@ restore_point_option = click.option(
     metavar="TIME|POSITION",
     help="Restore up to this time (such as 2026-01-31T12:00:00Z) or journal position [default: the end of the backup].",
 )
-_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 
 def open_backup(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> EncryptingTarget:
@@ -112,13 +103,11 @@ def backup() -> None:
 @_target
 @_data
 @click.option("--follow", is_flag=True, help="Back up continuously until stopped by SIGTERM or Ctrl-C.")
-@click.option(
+@seconds_option(
     "--every",
     "seconds",
     type=NumberRange(0.1, 3600),
     default=5.0,
-    show_default=True,
-    metavar="SECONDS",
     help="With --follow: interval between writes. Commits from the last interval may be lost if all hosts are lost.",
 )
 @click.option(
@@ -264,7 +253,7 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
 
 @backup.command("list")
 @_target
-@_json
+@json_option
 def list_backup(address: str, as_json: bool) -> None:
     """Show the time ranges that can be restored."""
     from deploy.backup.listing import exact_time
@@ -364,13 +353,7 @@ def key(file: Path) -> None:
 @_target
 @restore_point_option
 @click.option("--data", "data_directory", metavar="DIR", help="A new data directory [default: ./boreal-data].")
-@click.option(
-    "--config",
-    "config_file",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="The node's TOML configuration file.",
-)
+@file_option("--config", "config_file", help="The node's TOML configuration file.")
 @click.option(
     "--recent",
     is_flag=True,

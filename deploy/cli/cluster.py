@@ -29,11 +29,11 @@ from deploy.cli.discovery import (
     sql_command,
 )
 from deploy.cli.errors import CommandError, NumberRange
+from deploy.cli.options import directory_option, file_option, option, seconds_option
 
 if TYPE_CHECKING:
     from rich.table import Table
 
-    from deploy.admin.api import LeaderOrder, MemberOrder
     from deploy.monitoring.status import NodeStatus
     from deploy.sandbox.local_cluster import LocalCluster
     from storage.ranges.reports import Overview
@@ -54,13 +54,7 @@ def cert() -> None:
 
 
 @cert.command("ca")
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path),
-    required=True,
-    metavar="DIR",
-    help="Output directory for ca.pem and ca.key.",
-)
+@directory_option("--out", required=True, help="Output directory for ca.pem and ca.key.")
 @click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: ten years].")
 def cert_ca(out: Path, days: int | None) -> None:
     """Create a certificate authority (CA).
@@ -83,8 +77,8 @@ def cert_ca(out: Path, days: int | None) -> None:
     metavar="ADDRESS",
     help="Address at which other members connect to the node; may be repeated.",
 )
-@click.option("--ca", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Directory of the CA.")
-@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
+@directory_option("--ca", required=True, help="Directory of the CA.")
+@directory_option("--out", required=True, help="Output directory.")
 @click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 825].")
 def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int | None) -> None:
     """Create a certificate for node NAME.
@@ -99,14 +93,8 @@ def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int 
 
 @cert.command("client")
 @click.argument("role")
-@click.option(
-    "--ca",
-    type=click.Path(path_type=Path),
-    required=True,
-    metavar="DIR",
-    help="Directory of the CA for client certificates.",
-)
-@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
+@directory_option("--ca", required=True, help="Directory of the CA for client certificates.")
+@directory_option("--out", required=True, help="Output directory.")
 @click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 365].")
 def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
     """Create a client certificate for logging in as ROLE.
@@ -120,7 +108,7 @@ def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
 
 
 @cert.command("token-key")
-@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
+@directory_option("--out", required=True, help="Output directory.")
 def cert_token_key(out: Path) -> None:
     """Create a key pair for signing login tokens.
 
@@ -145,27 +133,18 @@ def _parse_lifetime_seconds(text: str) -> int:
 
 @click.command()
 @click.option("--role", required=True, metavar="NAME", help="Role that the token authenticates.")
-@click.option(
+@option(
     "--expires",
     "seconds",
     type=_parse_lifetime_seconds,
     default="15m",
-    show_default=True,
     metavar="TIME",
     help="Lifetime of the token, at most 7d.",
 )
-@click.option(
-    "--key",
-    type=click.Path(path_type=Path),
-    default="token.key",
-    show_default=True,
-    metavar="FILE",
-    help="Signing key, from `boreal cert token-key`.",
-)
-@click.option(
+@file_option("--key", default="token.key", help="Signing key, from `boreal cert token-key`.")
+@option(
     "--cluster",
     default="boreal",
-    show_default=True,
     metavar="NAME",
     help="Cluster in which the token is valid (the nodes' `cluster` setting).",
 )
@@ -215,20 +194,7 @@ def token(role: str, seconds: int, key: Path, cluster: str, iam: bool, endpoint:
 
 # ── members ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-_node_data = click.option(
-    "--data",
-    type=click.Path(path_type=Path),
-    default="./boreal-data",
-    show_default=True,
-    metavar="DIR",
-    help="Data directory of the leader, on this host.",
-)
-
-
-def _send_request(data: Path, order: MemberOrder | LeaderOrder) -> None:
-    from deploy.admin.api import send_admin_request
-
-    send_admin_request(data, order)
+_node_data = directory_option("--data", default="./boreal-data", help="Data directory of the leader, on this host.")
 
 
 @click.group()
@@ -250,9 +216,9 @@ def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> No
 
     When started on an empty data directory, the node gets all data from the other members.
     """
-    from deploy.admin.api import MemberOrder
+    from deploy.admin.api import MemberOrder, send_admin_request
 
-    _send_request(data, MemberOrder("add", name, host, port, witness))
+    send_admin_request(data, MemberOrder("add", name, host, port, witness))
     click.echo(f"{name} was added as a non-voting member")
 
 
@@ -261,9 +227,9 @@ def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> No
 @_node_data
 def member_promote(name: str, data: Path) -> None:
     """Make member NAME a voter once it has caught up."""
-    from deploy.admin.api import MemberOrder
+    from deploy.admin.api import MemberOrder, send_admin_request
 
-    _send_request(data, MemberOrder("promote", name))
+    send_admin_request(data, MemberOrder("promote", name))
     click.echo(f"{name} is now a voting member")
 
 
@@ -275,9 +241,9 @@ def member_remove(name: str, data: Path) -> None:
 
     The removed node stops. A member that has lost its disk must be removed before it is added again.
     """
-    from deploy.admin.api import MemberOrder
+    from deploy.admin.api import MemberOrder, send_admin_request
 
-    _send_request(data, MemberOrder("remove", name))
+    send_admin_request(data, MemberOrder("remove", name))
     click.echo(f"{name} was removed from the cluster")
 
 
@@ -286,9 +252,9 @@ def member_remove(name: str, data: Path) -> None:
 @_node_data
 def member_lead(name: str, data: Path) -> None:
     """Transfer leadership to NAME, or to the most suitable member."""
-    from deploy.admin.api import LeaderOrder
+    from deploy.admin.api import LeaderOrder, send_admin_request
 
-    _send_request(data, LeaderOrder(name))
+    send_admin_request(data, LeaderOrder(name))
     click.echo(f"{name or 'another member'} is now the leader")
 
 
@@ -303,15 +269,11 @@ def storage() -> None:
 @storage.command("drain")
 @click.argument("name")
 @click.option("--cancel", is_flag=True, help="Stop draining, so that the node gets replicas again.")
-@click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until the node has no replicas.")
-@click.option(
+@option("--wait/--no-wait", default=True, help="Wait until the node has no replicas.")
+@directory_option(
     "--data",
-    type=click.Path(path_type=Path),
-    metavar="DIR",
-    help=(
-        "Directory of a local cluster, or of a member on this host that is not a witness [default: ./boreal-data or "
-        "./boreal-cluster, whichever is running]."
-    ),
+    help="Directory of a local cluster, or of a member on this host that is not a witness [default: ./boreal-data or "
+    "./boreal-cluster, whichever is running].",
 )
 def storage_drain(name: str, cancel: bool, wait: bool, data: Path | None) -> None:
     """Move all replicas off storage node NAME.
@@ -360,14 +322,7 @@ def drain_warning(overview: Overview, name: str) -> str:
 
 # ── local cluster ──────────────────────────────────────────────────────────────────────────────────────
 
-_data = click.option(
-    "--data",
-    type=click.Path(path_type=Path),
-    default=f"./{CLUSTER_DIRECTORY}",
-    show_default=True,
-    metavar="DIR",
-    help="Directory of the cluster.",
-)
+_data = directory_option("--data", default=f"./{CLUSTER_DIRECTORY}", help="Directory of the cluster.")
 _names = click.argument("names", nargs=-1, required=True, metavar="NAME...")
 
 
@@ -387,14 +342,11 @@ def cluster() -> None:
 
 
 @cluster.command("start")
-@click.option(
-    "--regions", type=click.IntRange(3, 9), default=3, show_default=True, help="Number of regions, with one voter each."
-)
-@click.option(
+@option("--regions", type=click.IntRange(3, 9), default=3, help="Number of regions, with one voter each.")
+@option(
     "--nodes-per-region",
     type=click.IntRange(1, 3),
     default=1,
-    show_default=True,
     help="SQL nodes in each region but the witness's. They share their row locks, and only the first one votes.",
 )
 @click.option(
@@ -410,18 +362,12 @@ def cluster() -> None:
     help="Storage nodes in each region but the witness's. The voters then have no tables "
     "[default: none, or 2 with --gateways].",
 )
-@click.option(
-    "--witness/--no-witness",
-    default=True,
-    show_default=True,
-    help="Make the last voter a witness, which votes but stores no tables.",
-)
+@option("--witness/--no-witness", default=True, help="Make the last voter a witness, which votes but stores no tables.")
 @_data
-@click.option(
+@option(
     "--base-port",
     type=click.IntRange(0, 65000),
     default=BASE_PORT_DEFAULT,
-    show_default=True,
     metavar="N",
     help="Node i listens on N+i, N+100+i (HTTP) and N+200+i (peers). 0 picks free ports.",
 )
@@ -616,26 +562,16 @@ def cluster_revive(names: tuple[str, ...], data: Path) -> None:
 
 @cluster.command("join")
 @click.argument("name")
-@click.option(
+@option(
     "--as",
     "kind",
     type=click.Choice(["member", "gateway", "storage-node"]),
     default="member",
-    show_default=True,
     help="What the new node is.",
 )
 @click.option("--region", default="", metavar="NAME", help="Region of a gateway or storage node [default: region-1].")
-@click.option(
-    "--vote/--no-vote", default=True, show_default=True, help="Whether a member becomes a voter once it has caught up."
-)
-@click.option(
-    "--within",
-    type=NumberRange(1, 86_400),
-    default=60.0,
-    show_default=True,
-    metavar="SECONDS",
-    help="How long to wait.",
-)
+@option("--vote/--no-vote", default=True, help="Whether a member becomes a voter once it has caught up.")
+@seconds_option("--within", type=NumberRange(1, 86_400), default=60.0, help="How long to wait.")
 @_data
 def cluster_join(name: str, kind: str, region: str, vote: bool, within: float, data: Path) -> None:
     """Add a new node NAME and wait until it has caught up."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from deploy.cli.errors import describe
+from deploy.cli.options import file_option, option
 from journal.system import require_linux
 
 if TYPE_CHECKING:
@@ -27,36 +28,18 @@ def debug() -> None:
 
 
 @debug.command("bundle")
-@click.option(
-    "-o",
-    "--output",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="Output file, or - for standard output [default: boreal-debug-NODE-TIME.tar.gz].",
-)
+@file_option("-o", "--output", help="Output file, or - for standard output [default: boreal-debug-NODE-TIME.tar.gz].")
 @click.option("--data", metavar="DIR", help="Data directory of the node [default: from its configuration].")
-@click.option(
-    "--config",
-    "config_file",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help=f"The node's TOML configuration file [default: {INSTALLED}, if it exists].",
+@file_option(
+    "--config", "config_file", help=f"The node's TOML configuration file [default: {INSTALLED}, if it exists]."
 )
-@click.option(
+@file_option(
     "--log",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    metavar="FILE",
     help="The node's log file [default: the file that the node logs to, or the systemd journal].",
 )
-@click.option(
-    "--unit",
-    default="boreal.service",
-    show_default=True,
-    help="systemd unit whose log is read if the node is not running.",
-)
-@click.option(
-    "--lines", type=click.IntRange(1, 50_000), default=5000, show_default=True, help="Number of log lines to include."
-)
+@option("--unit", default="boreal.service", help="systemd unit whose log is read if the node is not running.")
+@option("--lines", type=click.IntRange(1, 50_000), default=5000, help="Number of log lines to include.")
 def bundle(
     output: Path | None, data: str | None, config_file: Path | None, log: Path | None, unit: str, lines: int
 ) -> None:

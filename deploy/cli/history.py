@@ -15,6 +15,7 @@ from deploy.admin.api import ControlError, ErasureOrder, ErasureStatus, keep_awa
 from deploy.cli.backup import open_backup
 from deploy.cli.discovery import NODE_DIRECTORY, admin_directory, running_directory
 from deploy.cli.errors import CommandError, NumberRange, explain
+from deploy.cli.options import directory_option, json_option, option, seconds_option
 from deploy.cli.sql import connection_options, find_target, run_statements
 from journal.errors import BorealError
 
@@ -38,7 +39,7 @@ def history() -> None:
 
 @history.command()
 @click.argument("url", required=False)
-@click.option("--limit", type=click.IntRange(1), default=20, show_default=True, metavar="N", help="Number of changes.")
+@option("--limit", type=click.IntRange(1), default=20, metavar="N", help="Number of changes.")
 @connection_options
 def show(url: str | None, limit: int, **connection: Any) -> None:
     """List the latest changes to rows, newest first.
@@ -57,11 +58,8 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
     metavar="TIME",
     help="`now`, or a time such as 2026-01-31T12:00:00Z. Without it, the command waits for the latest erasure.",
 )
-@click.option(
-    "--data",
-    type=click.Path(path_type=Path),
-    metavar="DIR",
-    help="Directory of a running node, of a member that is not a witness, or of a local cluster.",
+@directory_option(
+    "--data", help="Directory of a running node, of a member that is not a witness, or of a local cluster."
 )
 @click.option("--expire-slots", is_flag=True, help="Invalidate the slots and webhooks that need older changes.")
 @click.option(
@@ -76,17 +74,15 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
     metavar="TARGET",
     help="A backup to check or expire, instead of each member's latest; may be repeated.",
 )
-@click.option(
+@seconds_option(
     "--timeout",
     "seconds_max",
     type=NumberRange(0, 30 * 86_400),
     default=1800.0,
-    show_default=True,
-    metavar="SECONDS",
     help="How long to wait. The nodes continue in any case.",
 )
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@json_option
 def erase(
     before: str | None,
     data: Path | None,

@@ -13,6 +13,7 @@ import click
 
 from deploy.cli.backup import key_option, restore_point_option
 from deploy.cli.errors import CommandError
+from deploy.cli.options import file_option, option
 from journal.system import require_linux
 
 if TYPE_CHECKING:
@@ -21,10 +22,9 @@ if TYPE_CHECKING:
     from deploy.hosts.rollout import Rollout
 
 _inventory = click.argument("inventory", type=click.Path(path_type=Path, dir_okay=False, exists=True))
-_package = click.option(
+_package = file_option(
     "--package",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
-    metavar="FILE",
     help="A prebuilt package [default: build one from the local sources].",
 )
 _yes = click.option("--yes", is_flag=True, help="Apply changes without asking for confirmation.")
@@ -297,16 +297,8 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
 
 @hosts.command("logs")
 @_inventory
-@click.option(
-    "--since", default="-1h", show_default=True, metavar="TIME", help="Start time, in the format of journalctl --since."
-)
-@click.option(
-    "--lines",
-    type=click.IntRange(1, 100_000),
-    default=200,
-    show_default=True,
-    help="Number of most recent lines to show.",
-)
+@option("--since", default="-1h", metavar="TIME", help="Start time, in the format of journalctl --since.")
+@option("--lines", type=click.IntRange(1, 100_000), default=200, help="Number of most recent lines to show.")
 def hosts_logs(inventory: Path, since: str, lines: int) -> None:
     """Show the logs of all nodes, merged in time order."""
     with _nodes(inventory) as nodes:

@@ -9,14 +9,13 @@ import click
 from deploy.backup.status_file import read_record
 from deploy.cli.backup import open_backup
 from deploy.cli.errors import CommandError
+from deploy.cli.options import directory_option
 from journal.system import require_linux
 
-_data = click.option(
+_data = directory_option(
     "--data",
     type=click.Path(path_type=Path, exists=True, file_okay=False),
     default="./boreal-data",
-    show_default=True,
-    metavar="DIR",
     help="Data directory of the node.",
 )
 

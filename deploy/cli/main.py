@@ -45,6 +45,7 @@ from deploy.cli.history import history
 from deploy.cli.hosts import hosts
 from deploy.cli.key import key as key_commands
 from deploy.cli.mcp import mcp
+from deploy.cli.options import directory_option, file_option, json_option, option, seconds_option
 from deploy.cli.serve import serve
 from deploy.cli.service import service
 from deploy.cli.sql import sql
@@ -120,9 +121,7 @@ _http_port = click.option(
     help="Behave like PostgreSQL, like Aurora DSQL, or like DSQL with its refusals and limits [default: postgres].",
 )
 @click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
-@click.option(
-    "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML configuration file."
-)
+@file_option("--config", "config_file", help="TOML configuration file.")
 def start(config_file: Path | None, **flags: Any) -> None:
     """Start a node in the foreground.
 
@@ -314,11 +313,10 @@ def _errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
 
 
 @main.command()
-@click.option(
+@option(
     "--data",
     "data_directory",
     default="./boreal-data",
-    show_default=True,
     metavar="DIR",
     help="Data directory of a stopped node or, with --cluster, of a running member.",
 )
@@ -326,13 +324,13 @@ def _errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
 @click.option(
     "--backup", "address", metavar="TARGET", help="With --cluster: compare them with a replay of this backup."
 )
-@click.option("--key", type=click.Path(path_type=Path), metavar="FILE", help="Secret key for an encrypted backup.")
+@file_option("--key", help="Secret key for an encrypted backup.")
 @click.option(
     "--tables",
     is_flag=True,
     help="With --cluster: also check indexes and constraints. This needs room for all tables in the data directory.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@json_option
 def verify(
     data_directory: str, cluster: bool, address: str | None, key: Path | None, tables: bool, as_json: bool
 ) -> None:
@@ -367,23 +365,17 @@ def verify(
 
 
 @main.command()
-@click.option(
+@option(
     "--url",
     default="http://127.0.0.1:8433",
     metavar="URL",
-    show_default=True,
     help="The node's HTTP listener. For a remote node, use https://ROLE@HOST:PORT and put the password in PGPASSWORD.",
 )
 @click.option(
     "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
 )
-@click.option(
-    "--data",
-    type=click.Path(path_type=Path),
-    metavar="DIR",
-    help="Directory of a local node or cluster, instead of --url.",
-)
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@directory_option("--data", help="Directory of a local node or cluster, instead of --url.")
+@json_option
 def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
     """Show the status of a running node.
 
@@ -443,24 +435,11 @@ def _fetch_status(url: str, ca: str | None) -> NodeStatus:
 
 
 @main.command()
-@click.option(
-    "--data",
-    "data_directory",
-    default="./boreal-data",
-    show_default=True,
-    metavar="DIR",
-    help="Data directory of the node.",
+@option("--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of the node.")
+@seconds_option(
+    "--timeout", "seconds_max", type=NumberRange(0, 86_400), default=60.0, help="How long to wait for the node to stop."
 )
-@click.option(
-    "--timeout",
-    "seconds_max",
-    type=NumberRange(0, 86_400),
-    default=60.0,
-    show_default=True,
-    metavar="SECONDS",
-    help="How long to wait for the node to stop.",
-)
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@json_option
 def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     """Stop a running node after its open transactions have finished.
 
@@ -484,23 +463,9 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     click.echo(json.dumps({**fields, "stopped": True}) if as_json else f"process {process} has drained and stopped")
 
 
-main.add_command(access_key)
-main.add_command(backup)
-main.add_command(restore)
-main.add_command(cert)
-main.add_command(cluster)
-main.add_command(debug)
-main.add_command(export)
-main.add_command(history)
-main.add_command(hosts)
-main.add_command(key_commands)
-main.add_command(mcp)
-main.add_command(member)
-main.add_command(storage)
-main.add_command(serve)
-main.add_command(service)
-main.add_command(sql)
-main.add_command(token)
-main.add_command(undo)
-main.add_command(usage)
+for _command in (
+    access_key, backup, restore, cert, cluster, debug, export, history, hosts, key_commands, mcp, member, storage,
+    serve, service, sql, token, undo, usage,
+):  # fmt: skip
+    main.add_command(_command)
 report_errors(main)

@@ -15,6 +15,7 @@ from click.core import ParameterSource
 
 from deploy.cli.access_keys import key_from_environment
 from deploy.cli.errors import CommandError, NumberRange, describe
+from deploy.cli.options import file_option, option, seconds_option
 
 if TYPE_CHECKING:
     from deploy.cli.discovery import Target
@@ -26,20 +27,17 @@ TOKEN_CHARACTERS_MIN = 16
 @click.command()
 @click.argument("dsn", required=False)
 @click.option("--allow-writes", is_flag=True, help="Offer the tool `execute`, and let `undo` commit.")
-@click.option(
+@option(
     "--label",
     default="agent",
-    show_default=True,
     metavar="NAME",
     help="Stored with every transaction that the tools commit, so that its changes can be found.",
 )
-@click.option(
+@seconds_option(
     "--timeout",
     "timeout_seconds",
     type=NumberRange(0, 3600, min_open=True),
     default=30,
-    show_default=True,
-    metavar="SECONDS",
     help="Time limit of one tool call.",
 )
 @click.option("--iam", is_flag=True, help="Log in with IAM tokens, signed with the access key in AWS's variables.")
@@ -50,7 +48,7 @@ TOKEN_CHARACTERS_MIN = 16
     metavar="PORT",
     help="Serve Streamable HTTP instead of standard input and output; 0 picks a free port.",
 )
-@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="With --http: the address.")
+@option("--host", default="127.0.0.1", metavar="ADDRESS", help="With --http: the address.")
 @click.option(
     "--allow-host",
     "host_names",
@@ -58,10 +56,9 @@ TOKEN_CHARACTERS_MIN = 16
     metavar="NAME",
     help="With --http: a name other than localhost under which clients reach the server; may be repeated.",
 )
-@click.option(
+@file_option(
     "--token-file",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    metavar="FILE",
     help=f"With --http: the bearer tokens, one per line [default: ${TOKEN_VARIABLE}].",
 )
 def mcp(
@@ -86,9 +83,9 @@ def mcp(
 
     Without --allow-writes, the node itself keeps the agent from changing anything.
     """
-    for name, option in (("host", "--host"), ("host_names", "--allow-host"), ("token_file", "--token-file")):
+    for name, flag in (("host", "--host"), ("host_names", "--allow-host"), ("token_file", "--token-file")):
         if port is None and click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
-            raise click.UsageError(f"{option} requires --http")
+            raise click.UsageError(f"{flag} requires --http")
     tokens = [] if port is None else _tokens(token_file)
     find = _finder(dsn, iam)
     if importlib.util.find_spec("mcp") is None:

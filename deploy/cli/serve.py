@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from deploy.cli.options import file_option, seconds_option
 from deploy.config import load_settings
 from journal.system import require_linux
 
@@ -22,15 +23,8 @@ from journal.system import require_linux
 @click.option("--region", metavar="NAME", help="Region in ARNs and endpoints [default: us-east-1].")
 @click.option("--domain", metavar="NAME", help="Endpoints are ID.dsql.REGION.DOMAIN [default: on.aws].")
 @click.option("--profile", type=click.Choice(["dsql", "dsql-strict"]), help="Profile of all clusters [default: dsql].")
-@click.option(
-    "--idle-seconds",
-    type=float,
-    metavar="SECONDS",
-    help="Idle time until a cluster sleeps [default: 300].",
-)
-@click.option(
-    "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML configuration file."
-)
+@seconds_option("--idle-seconds", type=float, help="Idle time until a cluster sleeps [default: 300].")
+@file_option("--config", "config_file", help="TOML configuration file.")
 def serve(config_file: Path | None, **flags: Any) -> None:
     """Run many clusters behind Aurora DSQL's API, in the foreground.
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from deploy.cli.errors import CommandError, describe, hint
+from deploy.cli.options import directory_option, json_option, option
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -25,10 +26,8 @@ POLL_SECONDS = 0.2
 _TIMES = ("creationTime", "earliestRecoverableTime")
 
 
-_data = click.option(
+_data = directory_option(
     "--data",
-    type=click.Path(path_type=Path),
-    metavar="DIR",
     help="Directory of a running service.",
     callback=lambda context, _, given: given or (context.parent.params.get("data") if context.parent else None),
 )
@@ -47,8 +46,8 @@ def service(data: Path | None) -> None:
 
 
 _cluster = click.argument("identifier", metavar="CLUSTER")
-_user = click.option("-U", "--user", default="admin", show_default=True, metavar="ROLE", help="Role to connect as.")
-_database = click.option("-d", "--database", default="postgres", show_default=True, metavar="NAME", help="Database.")
+_user = option("-U", "--user", default="admin", metavar="ROLE", help="Role to connect as.")
+_database = option("-d", "--database", default="postgres", metavar="NAME", help="Database.")
 _protection = click.option(
     "--deletion-protection/--no-deletion-protection",
     "protected",
@@ -81,7 +80,7 @@ def _verb(
     def decorate(function: Callable[..., Response]) -> click.Command:
         @service.command(function.__name__.replace("_", "-"))
         @_data
-        @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+        @json_option
         @functools.wraps(function)
         def command(data: Path | None, as_json: bool, **parameters: object) -> None:
             from deploy.service.client import ServiceClient

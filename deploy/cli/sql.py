@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from deploy.cli.errors import CommandError
+from deploy.cli.options import directory_option
 
 if TYPE_CHECKING:
     from deploy.cli.discovery import Target
@@ -23,13 +24,9 @@ _CONNECTION_OPTIONS = (
     click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1]."),
     click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="N", help="Port [default with --host: 5433]."),
     click.option("-U", "--user", metavar="ROLE", help="Role to connect as [default: postgres]."),
-    click.option(
-        "--data", type=click.Path(path_type=Path), metavar="DIR", help="Directory of a running node or local cluster."
-    ),
+    directory_option("--data", help="Directory of a running node or local cluster."),
     click.option("--node", metavar="NAME", help="Node of the local cluster [default: any node that is ready]."),
-    click.option(
-        "--socket", type=click.Path(path_type=Path), metavar="DIR", help="Directory of the node's Unix socket."
-    ),
+    directory_option("--socket", help="Directory of the node's Unix socket."),
 )
 
 Command = TypeVar("Command", bound=Callable[..., None])

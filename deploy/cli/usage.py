@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from deploy.cli.errors import CommandError
+from deploy.cli.options import file_option
 from deploy.cli.sql import connection_options, find_target
 
 if TYPE_CHECKING:
@@ -83,7 +84,7 @@ def storage_by_database(sizes: Iterable[tuple[int, str, int]], hours: range) -> 
 )
 @click.option("--since", type=_TIME, metavar="TIME", help="Start of the period [default: the start of this month].")
 @click.option("--until", type=_TIME, metavar="TIME", help="End of the period, exclusive [default: now].")
-@click.option("--prices", type=click.Path(path_type=Path), metavar="FILE", help="Price list in TOML.")
+@file_option("--prices", help="Price list in TOML.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @connection_options
 def usage(

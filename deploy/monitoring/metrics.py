@@ -1,6 +1,6 @@
 """The node's metrics, served at `GET /metrics` and documented in the generated docs/reference/metrics.md.
 
-**To add a metric**, add a `Metric` to `METRICS` and run `python -m deploy.cli.reference`. There is no other list.
+**To add a metric**, add it to `METRICS` and run `python -m deploy.cli.reference`. There is no other list.
 
 - State that the node already has is read at scrape time: `value` receives the `Node`, from which everything is
   reachable.
@@ -22,8 +22,9 @@ import resource
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, cast, get_args
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
@@ -114,6 +115,9 @@ class Node(Protocol):
         """Check whether the node is ready to serve clients."""
 
 
+Kind = Literal["gauge", "counter", "histogram"]
+
+
 class Metric(NamedTuple):
     """Definition of one metric.
 
@@ -125,8 +129,8 @@ class Metric(NamedTuple):
         labels: The label names.
     """
 
+    kind: Kind
     name: str
-    kind: Literal["gauge", "counter", "histogram"]
     help: str
     value: Callable[[Node], float | Labelled | Histogram | None]
     labels: tuple[str, ...] = ()
@@ -136,6 +140,9 @@ class Metric(NamedTuple):
         """Return the names of the metric's time series in Prometheus."""
         endings = {"gauge": ("",), "counter": ("_total",), "histogram": ("_bucket", "_sum", "_count")}
         return tuple(self.name + ending for ending in endings[self.kind])
+
+
+gauge, counter, histogram = (partial(Metric, kind) for kind in get_args(Kind))
 
 
 def transactions_open(services: Services) -> int:
@@ -251,396 +258,317 @@ def _members(value: Callable[[MemberReport], float | None]) -> Callable[[Node], 
 
 
 METRICS: tuple[Metric, ...] = (
-    Metric(
+    gauge(
         "boreal_ready",
-        "gauge",
         "1 if the node is serving clients and can commit writes, otherwise 0.",
         lambda node: node.is_ready,
     ),
-    Metric(
-        "boreal_disk_size_bytes",
-        "gauge",
-        "Size of the file system of the data directory.",
-        lambda node: node.disk.total_bytes,
+    gauge(
+        "boreal_disk_size_bytes", "Size of the file system of the data directory.", lambda node: node.disk.total_bytes
     ),
-    Metric(
+    gauge(
         "boreal_disk_free_bytes",
-        "gauge",
         "Free space on the file system of the data directory, including the reserve.",
         lambda node: node.disk.free_bytes,
     ),
-    Metric(
+    gauge(
         "boreal_disk_room_bytes",
-        "gauge",
         "Free disk space beyond the reserve (`disk_reserve_bytes`). At 0, the disk counts as full.",
         lambda node: max(node.disk.room_bytes, 0),
     ),
-    Metric(
+    gauge(
         "boreal_disk_until_full_seconds",
-        "gauge",
         "Time until the disk is full, at the rate of the last hour. +Inf if the free space is not shrinking, and in "
         "a node's first five minutes unless the space is low.",
         lambda node: math.inf if (seconds := node.disk.seconds_until_full) is None else seconds,
     ),
-    Metric(
+    gauge(
         "boreal_disk_synchronization_seconds",
-        "gauge",
         "Recent average fsync latency of the Raft log. Every COMMIT waits for an fsync.",
         _replicated(lambda replica: replica.driver.disk_seconds),
     ),
-    Metric(
+    histogram(
         "boreal_log_synchronization_seconds",
-        "histogram",
         "Latency of each fsync of the Raft log. One fsync serves all COMMITs that are waiting for it.",
         _replicated(lambda replica: replica.driver.synchronizations),
     ),
-    Metric(
+    histogram(
         "boreal_commit_seconds",
-        "histogram",
-        (
-            "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication "
-            "and queuing."
-        ),
+        "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication "
+        "and queuing.",
         lambda node: None if node.services is None else node.services.committer.commits,
     ),
-    Metric(
+    histogram(
         "boreal_replication_lag_seconds",
-        "histogram",
-        (
-            "Time from a transaction's commit until this member applied it, by this host's clock. Sampled once per "
-            "applied batch, for its newest transaction. Reported only by the members of a cluster."
-        ),
+        "Time from a transaction's commit until this member applied it, by this host's clock. Sampled once per "
+        "applied batch, for its newest transaction. Reported only by the members of a cluster.",
         lambda node: node.replica.reads.lag if node.config.members and node.config.is_member else None,
     ),
-    Metric(
+    gauge(
         "boreal_feed_lag_seconds",
-        "gauge",
         "On a gateway or storage node, the age of the latest instant up to which it is known to have every commit. An "
         "idle node learns this five times a second.",
         lambda node: node.journal.lag_seconds,
     ),
-    Metric(
+    counter(
         "boreal_row_cache_lookups",
-        "counter",
         "Lookups in the row cache of a stateless gateway, by result: `hit` or `miss`. A statement that runs again "
         "after a miss then counts a hit as well.",
         _remote(lambda store: {"hit": store.lookups_count - store.misses_count, "miss": store.misses_count}),
         labels=("result",),
     ),
-    Metric(
+    counter(
         "boreal_remote_reads",
-        "counter",
         "Requests from a stateless gateway to storage nodes, without those of forked workers.",
         _remote(lambda store: store.router.requests_count),
     ),
-    Metric(
+    counter(
         "boreal_remote_read_waits",
-        "counter",
         "Times that a statement or a job had to wait for such requests. Requests that are sent together count once.",
         _remote(lambda _: waiting.waits_count),
     ),
-    Metric(
+    counter(
         "boreal_remote_reads_repeated",
-        "counter",
         "Times that such a request was sent again, because a replica was slow, behind or unreachable.",
         _remote(lambda store: store.router.repeats_count),
     ),
-    Metric(
+    counter(
         "boreal_remote_reads_failed",
-        "counter",
         "Requests to storage nodes that no replica answered in time, or whose snapshot was too old.",
         _remote(lambda store: store.router.failures_count),
     ),
-    Metric(
+    gauge(
         "boreal_range_replicas",
-        "gauge",
         "Range replicas that this storage node has open. The `boreal_view_` metrics give their size.",
         lambda node: None if (views := node.journal.range_views) is None else len(views),
     ),
-    Metric(
+    gauge(
         "boreal_ranges",
-        "gauge",
         "Key ranges by their number of reachable replicas that serve reads. Reported by members.",
         _ranges,
         labels=("replicas",),
     ),
-    Metric(
+    gauge(
         "boreal_storage_node_reachable",
-        "gauge",
         "1 if the storage node answers this member. Not reported for a node that has been drained.",
         _storage_nodes(lambda each: each.is_reachable),
         labels=("node",),
     ),
-    Metric(
+    gauge(
         "boreal_storage_node_disk_free_ratio",
-        "gauge",
         "The free share of the storage node's disk, from 0 to 1. Reported by members. Add storage nodes as it falls.",
         _storage_nodes(
             lambda each: (each.disk_free_bytes or 0) / each.disk_total_bytes if each.disk_total_bytes else None
         ),
         labels=("node",),
     ),
-    Metric(
+    histogram(
         "boreal_loop_wait_seconds",
-        "histogram",
-        (
-            "Event loop lag: how long a request waits before the node can start on it. Sampled four times a second, "
-            "accurate to about a millisecond."
-        ),
+        "Event loop lag: how long a request waits before the node can start on it. Sampled four times a second, "
+        "accurate to about a millisecond.",
         lambda node: node.loop_waiting.waits,
     ),
-    Metric(
+    gauge(
         "boreal_certificate_expires_timestamp_seconds",
-        "gauge",
         "Expiry time of the certificate in each setting, in seconds since the Unix epoch.",
         lambda node: certificate_expiry_times(node.config),
         labels=("setting",),
     ),
-    Metric(
+    gauge(
         "boreal_backup_timestamp_seconds",
-        "gauge",
-        (
-            "When this node's backup was last up to date with the journal, in seconds since the Unix epoch. Not "
-            "reported if the node has never been backed up."
-        ),
+        "When this node's backup was last up to date with the journal, in seconds since the Unix epoch. Not "
+        "reported if the node has never been backed up.",
         _backup(lambda record: record.at),
     ),
-    Metric(
+    gauge(
         "boreal_backup_overdue",
-        "gauge",
-        (
-            "1 if the backup is overdue: about 10 minutes late with `--follow`, otherwise about 26.5 hours after the "
-            "last backup."
-        ),
+        "1 if the backup is overdue: about 10 minutes late with `--follow`, otherwise about 26.5 hours after the "
+        "last backup.",
         _backup(lambda record: record.is_overdue(time.time())),
     ),
-    Metric(
-        "boreal_sessions", "gauge", "Connected client sessions.", _served(lambda services: len(services.sessions.open))
-    ),
-    Metric("boreal_transactions_open", "gauge", "Sessions inside a transaction block.", _served(transactions_open)),
-    Metric(
+    gauge("boreal_sessions", "Connected client sessions.", _served(lambda services: len(services.sessions.open))),
+    gauge("boreal_transactions_open", "Sessions inside a transaction block.", _served(transactions_open)),
+    counter(
         "boreal_transactions",
-        "counter",
         "Client transactions on this node, including read-only ones, by outcome: `committed` or `rolled back`.",
         lambda node: None if node.services is None else _outcomes(node.services),
         labels=("outcome",),
     ),
-    Metric(
+    gauge(
         "boreal_followers",
-        "gauge",
         "Change stream (CDC) consumers on this node: HTTP streams and replication connections.",
         _served(lambda services: len(services.backend.stream.followers) if services.backend.stream is not None else 0),
     ),
-    Metric(
+    counter(
         "boreal_errors",
-        "counter",
         "Errors sent to clients, by SQLSTATE. `40001` is a serialization failure, which the client should retry.",
         lambda node: errors_sent,
         labels=("sqlstate",),
     ),
-    Metric("boreal_lock_waiting", "gauge", "Sessions currently waiting for a lock.", _served(lock_waiting)),
-    Metric(
+    gauge("boreal_lock_waiting", "Sessions currently waiting for a lock.", _served(lock_waiting)),
+    counter(
         "boreal_lock_waits",
-        "counter",
         "Number of times a session has waited for a row lock, a DDL lock or an advisory lock.",
         _served(lambda services: services.row_locks.waits_count),
     ),
-    Metric(
+    counter(
         "boreal_deadlocks",
-        "counter",
         "Deadlocks detected. In each, one statement failed with `40P01`.",
         _served(lambda services: services.row_locks.deadlocks.total()),
     ),
-    Metric(
+    counter(
         "boreal_view_position",
-        "counter",
-        (
-            "Position of the last event applied to the storage view, which is the number of write transactions "
-            "committed since the database was created."
-        ),
+        "Position of the last event applied to the storage view, which is the number of write transactions "
+        "committed since the database was created.",
         _viewed(lambda view: view.frontier.position),
     ),
-    Metric(
+    gauge(
         "boreal_view_commit_timestamp_seconds",
-        "gauge",
         "Commit timestamp of the last event applied to the storage view, in seconds since the Unix epoch.",
         _viewed(lambda view: view.frontier.commit_ts / 1e6),
     ),
-    Metric(
+    gauge(
         "boreal_journal_begins_position",
-        "gauge",
         "Position of the oldest event retained in the journal, or 0 if there is none.",
         _kept(lambda kept: kept.position),
     ),
-    Metric(
+    gauge(
         "boreal_journal_begins_timestamp_seconds",
-        "gauge",
         "Commit timestamp of the oldest event retained in the journal, in seconds since the Unix epoch.",
         _kept(lambda kept: kept.commit_ts / 1e6),
     ),
-    Metric(
+    gauge(
         "boreal_journal_event_bytes",
-        "gauge",
         "Total size of the events retained in the journal.",
         _kept(lambda kept: kept.byte_count),
     ),
-    Metric(
+    gauge(
         "boreal_journal_held",
-        "gauge",
         "1 if events beyond the retention limits cannot be removed yet. `boreal status` shows the reason.",
         _kept(lambda kept: bool(kept.held_by)),
     ),
-    Metric(
+    gauge(
         "boreal_oldest_snapshot_age_seconds",
-        "gauge",
-        (
-            "How far the oldest open snapshot is behind the newest one. Row versions superseded since then cannot be "
-            "garbage-collected."
-        ),
+        "How far the oldest open snapshot is behind the newest one. Row versions superseded since then cannot be "
+        "garbage-collected.",
         _served(lambda services: (services.view.snapshot - services.oldest_snapshot()) / 1e6),
     ),
-    Metric(
+    gauge(
         "boreal_cached_plans",
-        "gauge",
         "Plans in the shared plan caches.",
         _served(lambda services: len(services.planner.plans.entries) + len(services.planner.prepared_plans.entries)),
     ),
-    Metric(
+    gauge(
         "boreal_view_memtable_bytes",
-        "gauge",
         "Size of the storage views' RocksDB memtables (data not yet flushed to files).",
         _stored("rocksdb.cur-size-all-mem-tables"),
     ),
-    Metric(
-        "boreal_view_file_bytes",
-        "gauge",
-        "Size of the storage views' live SST files.",
-        _stored("rocksdb.live-sst-files-size"),
+    gauge(
+        "boreal_view_file_bytes", "Size of the storage views' live SST files.", _stored("rocksdb.live-sst-files-size")
     ),
-    Metric(
+    gauge(
         "boreal_view_keys_estimated",
-        "gauge",
         "RocksDB's estimate of the number of key versions in the storage views.",
         _stored("rocksdb.estimate-num-keys"),
     ),
-    Metric(
+    gauge(
         "boreal_reads_by_clock",
-        "gauge",
         "1 if strong reads use the `clock` read path; 0 if they ask the leader or need no confirmation.",
         _served(lambda services: services.backend.reads.path == "clock"),
     ),
-    Metric(
+    gauge(
         "boreal_clock_trusted",
-        "gauge",
         "1 if comparison with the other members' clocks shows that this host's clock is within its error bound.",
         _served(lambda services: services.backend.reads.clock_trusted),
     ),
-    Metric(
+    gauge(
         "boreal_clock_distrusted",
-        "gauge",
         "1 if comparison with the other members' clocks shows that this host's clock skew exceeds its error bound.",
         _replicated(lambda replica: replica.reads.clock_watch.distrusted),
     ),
-    Metric(
+    gauge(
         "boreal_member_connected",
-        "gauge",
-        (
-            "1 if this node can send to the member. Not reported by a single node, or for a disconnected non-voting "
-            "member such as an idle gateway."
-        ),
+        "1 if this node can send to the member. Not reported by a single node, or for a disconnected non-voting "
+        "member such as an idle gateway.",
         _members(lambda report: report.connected or (0 if report.member.voter else None)),
         labels=("member",),
     ),
-    Metric(
+    gauge(
         "boreal_member_entries_behind",
-        "gauge",
         "Journal entries that the member has not yet acknowledged. Only the leader reports this.",
         _members(lambda report: report.entries_behind if report.connected or report.member.voter else None),
         labels=("member",),
     ),
-    Metric(
+    gauge(
         "boreal_longest_slice_seconds",
-        "gauge",
         "Longest time that a single callback blocked the event loop in the last one to two minutes, measured in "
         "CPU time and accurate to about 8 ms.",
         _served(lambda services: services.watchdog.longest_slice_seconds if services.watchdog is not None else 0),
     ),
-    Metric(
+    gauge(
         "boreal_copies",
-        "gauge",
         "Forked workers currently running. Each runs one long or expensive statement.",
         _served(lambda services: len(services.workers.running)),
     ),
-    Metric(
+    counter(
         "boreal_copies_made",
-        "counter",
         "Long or expensive statements that were offloaded to a forked worker.",
         _served(lambda services: services.workers.made),
     ),
-    Metric(
+    counter(
         "boreal_copies_hung",
-        "counter",
         "Forked workers that were killed because they stopped making progress.",
         _served(lambda services: services.workers.hung),
     ),
-    Metric(
+    gauge(
         "boreal_columnar_tables",
-        "gauge",
         "Tables that the DuckDB process has as columns.",
         _served(lambda services: services.columns.table_count),
     ),
-    Metric(
+    counter(
         "boreal_columnar_queries",
-        "counter",
         "Queries that DuckDB has answered, wholly or in part.",
         _served(lambda services: services.columns.outcomes["answered"]),
     ),
-    Metric(
+    counter(
         "boreal_columnar_refusals",
-        "counter",
         "Attempts that DuckDB has not answered, because of an error, a limit or the snapshot.",
         _served(lambda services: services.columns.outcomes["refused"]),
     ),
-    Metric(
+    counter(
         "boreal_dpus",
-        "counter",
         "DPUs that this node's sessions have used: compute (CPU seconds), read, write and multi_region_write.",
         _dpus,
         labels=("kind",),
     ),
-    Metric(
+    counter(
         "boreal_statement_read_bytes",
-        "counter",
         "Bytes of rows and index entries that statements have read, cached or not.",
         _served(lambda services: _used(services).bytes_read),
     ),
-    Metric(
+    counter(
         "boreal_statement_written_bytes",
-        "counter",
         "Bytes of rows and index entries that statements have written, committed or not.",
         _served(lambda services: _used(services).bytes_written),
     ),
-    Metric(
+    gauge(
         "boreal_sessions_over_budget",
-        "gauge",
         "Sessions whose statement is delayed because their role has exceeded `boreal.dpu_per_minute`.",
         _served(lambda services: sum(client.throttle.is_waiting for client in clients_of(services))),
     ),
-    Metric(
+    gauge(
         "boreal_memory_used_bytes",
-        "gauge",
         "Memory of the node and its forked workers, without mapped files.",
         lambda node: node.memory.used_bytes(),
     ),
-    Metric("boreal_memory_limit_bytes", "gauge", "The limit `memory_bytes`.", lambda node: node.memory.limit_bytes),
-    Metric(
+    gauge("boreal_memory_limit_bytes", "The limit `memory_bytes`.", lambda node: node.memory.limit_bytes),
+    counter(
         "boreal_memory_victims",
-        "counter",
         "Statements and sessions that were ended because the node exceeded `memory_bytes`.",
         lambda node: node.memory.ended_count,
     ),
-    Metric("process_resident_memory_bytes", "gauge", "Resident memory.", lambda node: resident_bytes()),
-    Metric("process_cpu_seconds", "counter", "Total user and system CPU time.", _cpu_seconds),
+    gauge("process_resident_memory_bytes", "Resident memory.", lambda node: resident_bytes()),
+    counter("process_cpu_seconds", "Total user and system CPU time.", _cpu_seconds),
 )
 """All metrics, in output order."""
 
@@ -653,7 +581,7 @@ class NodeMetrics(Collector):
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Yield the current value of every metric that applies to the node."""
-        for name, kind, text, read, labels in METRICS:
+        for kind, name, text, read, labels in METRICS:
             value = read(self._node)
             if value is None:
                 continue
