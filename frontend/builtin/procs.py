@@ -24,7 +24,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.extensions import EXTENSIONS, ExtensionFunction
 from frontend.builtin.newer_functions import LATER_FUNCTIONS
 from storage.catalog.objects import FIRST_USER_OID
 from storage.catalog.type_oids import array_of
@@ -210,21 +210,25 @@ QUALIFIED_PROCS = (
 """Built-in functions outside pg_catalog. They can be called only by qualified name and are indexed by that name."""
 
 
+def _proc(function: ExtensionFunction, prefix: str = "") -> Proc:
+    """Build the pg_proc entry of a function that is declared by its signature."""
+    oid, signature, result, volatility, names, strict, kind, returns_set, columns = function
+    types = _type_oids()
+    name, _, rest = signature.partition("(")
+    arguments = tuple([types[each] for each in rest.rstrip(")").split(",") if each])
+    outputs = tuple([types[each] for _, each in columns])
+    modes = ("i",) * len(arguments) + ("o",) * len(outputs)
+    names += tuple([each for each, _ in columns])
+    return Proc(
+        oid, prefix + name, kind, 0, strict, returns_set, volatility, len(arguments), 0, types[result], arguments,
+        arguments + outputs if outputs else None, modes if outputs else None, names or None, name, None,
+    )  # fmt: skip
+
+
 @cache
 def newer_procs() -> tuple[Proc, ...]:
     """Return the pg_proc entries of functions added after PostgreSQL 16."""
-    types = {name: oid for oid, name in _type_names().items()}
-    procs = []
-    for _, oid, signature, result, volatility, names in LATER_FUNCTIONS:
-        name, _, rest = signature.partition("(")
-        arguments = tuple([types[each] for each in rest.rstrip(")").split(",") if each])
-        procs.append(
-            Proc(
-                oid, name, "f", 0, True, False, volatility, len(arguments), 0, types[result], arguments, None, None,
-                names or None, name, None,
-            )
-        )  # fmt: skip
-    return tuple(procs)
+    return tuple([_proc(ExtensionFunction(*row[1:])) for row in LATER_FUNCTIONS])
 
 
 @cache
@@ -233,30 +237,12 @@ def extension_procs() -> dict[str, tuple[Proc, ...]]:
 
     Each entry is named `extension.function`.
     """
-    types = {name: oid for oid, name in _type_names().items()}
-    found = {}
-    for extension in EXTENSIONS.values():
-        procs = []
-        for oid, signature, result, volatility, names, strict, kind, returns_set, columns in extension.functions:
-            name, _, rest = signature.partition("(")
-            arguments = tuple([types[each] for each in rest.rstrip(")").split(",") if each])
-            outputs = tuple([types[each] for _, each in columns])
-            modes = ("i",) * len(arguments) + ("o",) * len(outputs)
-            names += tuple([each for each, _ in columns])
-            procs.append(
-                Proc(
-                    oid, f"{extension.name}.{name}", kind, 0, strict, returns_set, volatility, len(arguments), 0,
-                    types[result], arguments, arguments + outputs if outputs else None, modes if outputs else None,
-                    names or None, name, None,
-                )
-            )  # fmt: skip
-        found[extension.name] = tuple(procs)
-    return found
+    return {name: tuple([_proc(each, f"{name}.") for each in item.functions]) for name, item in EXTENSIONS.items()}
 
 
 def extension_operators() -> Iterator[Operator]:
     """Yield the operators of all available extensions, named `extension.operator`."""
-    types = {name: oid for oid, name in _type_names().items()}
+    types = _type_oids()
     for extension in EXTENSIONS.values():
         functions = {(proc.source, proc.argument_types): proc for proc in extension_procs()[extension.name]}
         numbers = {operator.name: operator.oid for operator in extension.operators}
@@ -279,7 +265,7 @@ def extension_operators() -> Iterator[Operator]:
 
 
 def _extension_casts() -> Iterator[Cast]:
-    types = {name: oid for oid, name in _type_names().items()}
+    types = _type_oids()
     for extension in EXTENSIONS.values():
         functions = {signature_of(proc).partition(".")[2]: proc.oid for proc in extension_procs()[extension.name]}
         for oid, source, target, context, function in extension.casts:
@@ -336,6 +322,11 @@ def _type_names() -> dict[int, str]:
         names.update((oid, name) for name, oid in extension.types)
         names.update((array_of(oid), f"_{name}") for name, oid in extension.types)
     return names
+
+
+@cache
+def _type_oids() -> dict[str, int]:
+    return {name: oid for oid, name in _type_names().items()}
 
 
 def proc_by_oid(oid: int) -> Proc:

@@ -25,6 +25,7 @@ from typing import Any
 
 from msgspec.structs import astuple, replace
 
+from frontend.builtin.registry import unchanged
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly, guarded_conversion
 from frontend.types import oids
@@ -192,7 +193,7 @@ class Collator:
             return guarded_conversion(lambda value: rows(value) if isinstance(value, list) else self._row_key(value))
         if element_type(form) == oids.JSONB:
             return guarded_conversion(array_key(self.order_key(oids.JSONB)))
-        return sort_key(type_oid) or _itself
+        return sort_key(type_oid) or unchanged
 
     def _row_key(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
         keys = _field_keys(self, field_types(row))
@@ -312,7 +313,7 @@ def equality_key(type_oid: int, collator: Collator | None) -> Key | None:
 @lru_cache(maxsize=1024)
 def _field_keys(collator: Collator, types: tuple[int, ...]) -> list[Key]:
     fields = collator.fields if len(collator.fields) == len(types) else (collator,) * len(types)
-    return [order_key(type_oid, field) or _itself for type_oid, field in zip(types, fields, strict=True)]
+    return [order_key(type_oid, field) or unchanged for type_oid, field in zip(types, fields, strict=True)]
 
 
 def _without_padding(key: Key, text: str) -> Any:
@@ -321,7 +322,3 @@ def _without_padding(key: Key, text: str) -> Any:
 
 def _lowered(key: Key, lower: Key, text: str) -> Any:
     return key(lower(text))
-
-
-def _itself(value: Any) -> Any:
-    return value

@@ -18,6 +18,7 @@ from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from frontend.builtin.registry import unchanged
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 
@@ -53,7 +54,7 @@ def column_reader(type_oid: int, context: Context, fit: Callable[[Any], Any] | N
         fit: Applies a length or precision to each value.
     """
     if type_oid in TEXT_VALUED_TYPES:
-        return _same if fit is None else partial(_each, fit)
+        return unchanged if fit is None else partial(_each, fit)
     parse = type_by_oid(type_oid).input
 
     def read(text: str) -> Any:
@@ -93,10 +94,6 @@ class _ValueCache(dict[Any, Any]):
             self.clear()
             self[None] = None
         return list(map(self.__getitem__, values))
-
-
-def _same(texts: Texts) -> Texts:
-    return texts
 
 
 def _each(function: Callable[[Any], Any], values: Sequence[Any]) -> Sequence[Any]:
@@ -151,7 +148,7 @@ _WHOLE_NUMBERS = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID})
 def column_writer(type_oid: int, context: Context) -> ColumnWriter:
     """Build a function that converts a column of values to texts, with None for NULL."""
     if type_oid in TEXT_VALUED_TYPES:
-        return _same
+        return unchanged
     output = type_by_oid(type_oid).output
 
     def write(value: Any) -> str:

@@ -99,9 +99,11 @@ def timestamp_out_of_range() -> SqlError:
     return SqlError("22008", "timestamp out of range")
 
 
-def date_out_of_range() -> SqlError:
-    """Build the 22008 error for a date that arithmetic or a cast took out of range."""
-    return SqlError("22008", "date out of range")
+def check_date(value: int) -> int:
+    """Return a finite date, or raise 22008 if it is out of range."""
+    if DATE_MIN <= value < DATE_END:
+        return value
+    raise SqlError("22008", "date out of range")
 
 
 def interval_out_of_range() -> SqlError:

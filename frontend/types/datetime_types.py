@@ -12,14 +12,12 @@ from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.characters import decode_utf8, integer_modifier
 from frontend.types.datetime import (
-    DATE_END,
     DATE_INFINITY,
-    DATE_MIN,
     DATE_NEGATIVE_INFINITY,
     Interval,
+    check_date,
     check_timestamp,
     context_zone,
-    date_out_of_range,
     format_date,
     format_time,
     format_timestamp,
@@ -94,9 +92,7 @@ def timetz_typmod(value: tuple[int, int], typmod: int, explicit: bool) -> tuple[
 def _date_receive(data: bytes, typmod: int, context: Context) -> int:
     check_length(data, 4)
     value: int = _INT32.unpack(data)[0]
-    if value in (DATE_INFINITY, DATE_NEGATIVE_INFINITY) or DATE_MIN <= value < DATE_END:
-        return value
-    raise date_out_of_range()
+    return value if value in (DATE_INFINITY, DATE_NEGATIVE_INFINITY) else check_date(value)
 
 
 def _timestamp_receive(data: bytes, typmod: int, context: Context) -> int:

@@ -25,7 +25,7 @@ from typing import Any, NoReturn
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.datetime import DATE_END, DATE_INFINITY, DATE_NEGATIVE_INFINITY, date_out_of_range
+from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, check_date
 from frontend.types.floats import float_key
 from frontend.types.interface import TypeBehavior, malformed_binary, skip_space
 from frontend.types.numeric import numeric_key
@@ -228,11 +228,7 @@ def _following_int8(value: int) -> int:
 
 
 def _following_date(value: int) -> int | None:
-    if value in (DATE_INFINITY, DATE_NEGATIVE_INFINITY):
-        return None
-    if value + 1 >= DATE_END:
-        raise date_out_of_range()
-    return value + 1
+    return None if value in (DATE_INFINITY, DATE_NEGATIVE_INFINITY) else check_date(value + 1)
 
 
 _FOLLOWING: dict[int, Callable[[Any], Any]] = {

@@ -52,6 +52,7 @@ from storage.catalog.objects import (
 )
 
 Member = TypeVar("Member", bound=SchemaMember)
+Kind = TypeVar("Kind", bound=CatalogObject)
 Derived = TypeVar("Derived")
 
 _OFTEN_CHANGED = Relation | Schema | Database | None
@@ -228,6 +229,17 @@ class Catalog:
     def relation(self, schema_oid: int, name: str) -> Relation | None:
         """Return the table, view, index or sequence with this name in the schema, or None."""
         return self._by_name.get((schema_oid, name))
+
+    def relation_in(self, schemas: Iterable[str], name: str) -> Relation | None:
+        """Return the relation with this name in the first of the named schemas that has one, or None."""
+        for schema in map(self.schema, schemas):
+            if schema is not None and (found := self.relation(schema.oid, name)) is not None:
+                return found
+        return None
+
+    def all_of(self, kind: builtins.type[Kind]) -> list[Kind]:
+        """Return the objects of a class and its subclasses, in the order of `objects`."""
+        return [item for item in self.objects.values() if isinstance(item, kind)]
 
     def members(self, kind: builtins.type[Member], schema_oid: int, name: str) -> Sequence[Member]:
         """Return the objects of one kind with this name in the schema. Only routines can be more than one."""

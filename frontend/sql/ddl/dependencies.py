@@ -31,6 +31,7 @@ from frontend.sql.binder.definitions import attributes_of
 from frontend.sql.binder.references import known_references
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.table_parts import constraints, partition_keys
 from frontend.sql.system_catalog import registry
@@ -191,8 +192,10 @@ class Removal:
         self._chosen[target] = None
         self._silent.add(target)
 
-    def run(self) -> None:
-        """Drop the targets and their dependents. Raise 2BP01 if there are dependents and `cascade` is off."""
+    def run(self, *targets: DropTarget) -> None:
+        """Drop these and the added targets with their dependents. Without `cascade`, dependents raise 2BP01."""
+        for target in targets:
+            self.add(target)
         waiting = list(self._targets)
         while waiting:
             cause = waiting.pop(0)
@@ -299,12 +302,8 @@ class Removal:
                 yield DropTarget("function", extension, proc.oid)
 
     def _owned(self, table: int, column: int | None) -> Iterator[DropTarget]:
-        for item in self.catalog.objects.values():
-            if (
-                isinstance(item, Sequence)
-                and item.owned_by_table == table
-                and (column is None or item.owned_by_column == column)
-            ):
+        for item in self.catalog.all_of(Sequence):
+            if item.owned_by_table == table and column in (None, item.owned_by_column):
                 yield DropTarget("relation", item.oid)
 
     def _attachments(self, table: Table, column: int | None) -> Iterator[DropTarget]:
@@ -316,15 +315,8 @@ class Removal:
                 yield DropTarget("member", item.oid)
 
     def _expression_columns(self, table: Table, index: Index) -> set[int]:
-        from frontend.sql.ddl.stored import expressions
-
-        texts = [part.expression for part in index.key if part.expression is not None]
-        if index.predicate is not None:
-            texts.append(index.predicate)
-        found: set[int] = set()
-        for text in texts:
-            found |= expressions.columns_of_text(self.environment, text, table)
-        return found
+        texts = filter(None, [*(part.expression for part in index.key), index.predicate])
+        return {number for text in texts for number in expressions.columns_of_text(self.environment, text, table)}
 
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
@@ -400,8 +392,6 @@ class Removal:
                                 yield DropTarget("constraint", oid, constraint.oid)
                     for column in table.columns:
                         if column.generated and column.number != item.part and not column.dropped:
-                            from frontend.sql.ddl.stored import expressions
-
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
@@ -714,11 +704,10 @@ class Removal:
             return
         columns = list(relation.columns)
         column = columns[item.part - 1]
-        columns[item.part - 1] = (
-            msgspec.structs.replace(column, default=None) if default and not column.generated else column
-        )
         if not default:
             columns[item.part - 1] = dropped_column(column)
+        elif not column.generated:
+            columns[item.part - 1] = msgspec.structs.replace(column, default=None)
         draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
 
 
@@ -735,11 +724,7 @@ def describe_relation(environment: DdlEnvironment, relation: CatalogObject) -> s
         return f"type {Types(catalog).written(relation.oid, environment.context.search_path)}"
     if not isinstance(relation, Relation):
         return f"{relation.kind_name} {quote_identifier(relation.name)}"
-    for name in environment.context.search_path:
-        schema = catalog.schema(name)
-        found = None if schema is None else catalog.relation(schema.oid, relation.name)
-        if found is not None:
-            if found.oid == relation.oid:
-                return f"{relation.kind_name} {quote_identifier(relation.name)}"
-            break
-    return f"{relation.kind_name} {names.qualified(environment, relation)}"
+    found = catalog.relation_in(environment.context.search_path, relation.name)
+    is_visible = found is not None and found.oid == relation.oid
+    name = quote_identifier(relation.name) if is_visible else names.qualified(environment, relation)
+    return f"{relation.kind_name} {name}"

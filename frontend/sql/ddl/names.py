@@ -176,8 +176,7 @@ def look_up(environment: DdlEnvironment, name: ast.RelationName) -> Relation | r
         environment.context.principal.require_schema(schema, "U")
         return catalog.relation(schema.oid, name.name)
     for candidate in environment.context.search_path:
-        schema = catalog.schema(candidate)
-        found = None if schema is None else catalog.relation(schema.oid, name.name)
+        found = catalog.relation_in([candidate], name.name)
         if found is not None:
             return found
         system = registry.find(candidate, name.name)
@@ -219,6 +218,14 @@ def require_relation(environment: DdlEnvironment, name: ast.RelationName) -> Rel
     found = find_relation(environment, name)
     if found is None:
         raise missing_relation(environment, name)
+    return found
+
+
+def relation_to_alter(environment: DdlEnvironment, name: ast.RelationName, *, if_exists: bool) -> Relation | None:
+    """Return the relation that an ALTER statement names, or send a notice and return None if IF EXISTS skips it."""
+    found = find_relation(environment, name) if if_exists else require_relation(environment, name)
+    if found is None:
+        environment.context.notice("00000", f'relation "{name.name}" does not exist, skipping')
     return found
 
 
@@ -393,19 +400,23 @@ def relation_is_taken(
     """
     catalog = environment.draft.catalog
 
-    def is_taken(name: str) -> bool:
-        return name in reserved or catalog.relation(schema_oid, name) is not None
-
-    return is_taken
+    return lambda name: name in reserved or catalog.relation(schema_oid, name) is not None
 
 
 def index_name_addition(columns: Iterable[str]) -> str:
     """Return the middle part of a generated index name: the column names joined by underscores."""
-    text = ""
-    for column in columns:
-        if text:
-            text += "_"
-        text += column
-        if len(text.encode()) >= NAME_BYTES_MAX + 1:
-            break
-    return clipped(text, NAME_BYTES_MAX)
+    return clipped("_".join(columns), NAME_BYTES_MAX)
+
+
+def report_missing(environment: DdlEnvironment, sqlstate: str, message: str, *, skips: bool) -> None:
+    """Raise the error for a missing object, or send it as a notice if IF EXISTS `skips` the object."""
+    if not skips:
+        raise SqlError(sqlstate, message)
+    environment.context.notice("00000", f"{message}, skipping")
+
+
+def report_duplicate(environment: DdlEnvironment, sqlstate: str, message: str, *, skips: bool) -> None:
+    """Raise the error for an existing object, or send it as a notice if IF NOT EXISTS `skips` the object."""
+    if not skips:
+        raise SqlError(sqlstate, message)
+    environment.context.notice(sqlstate, f"{message}, skipping")

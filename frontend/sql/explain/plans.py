@@ -41,9 +41,6 @@ if TYPE_CHECKING:
 
 Node = dict[str, Any]
 
-_JOIN_TYPES = {
-    "inner": "Inner", "left": "Left", "right": "Right", "full": "Full", "semi": "Semi", "anti": "Anti",
-}  # fmt: skip
 _MODIFICATIONS = (logical.Insert, logical.Update, logical.Delete, logical.Merge)
 _BLOCK_BYTES_LOG2 = 13
 
@@ -129,7 +126,7 @@ class PlanDescriber:
         below = plan.input
         while isinstance(below, logical.Filter):
             below = below.input
-        own = frozenset([column.id for column in below.columns]) if isinstance(below, _NAMED) else frozenset()
+        own = walk.produced_columns(below) if isinstance(below, _NAMED) else frozenset()
         condition = conjunction(
             [part for part in conjuncts(plan.condition) if part not in recheck_conditions(plan.input)]
         )
@@ -206,13 +203,7 @@ class PlanDescriber:
         if isinstance(plan, HashJoin):
             return self._hash_join(plan)
         if isinstance(plan, HashLookup):
-            condition = self._texts.condition
-            own = frozenset([column.id for column in plan.columns])
-            keys = [
-                f"({condition(key, own)} = {condition(value)})"
-                for key, value in zip(plan.keys, plan.values, strict=True)
-            ]
-            joined = keys[0] if len(keys) == 1 else f"({' AND '.join(keys)})"
+            joined = self._hash_condition(plan.keys, plan.values, walk.produced_columns(plan))
             return {"Node Type": "Hash Lookup", "Hash Cond": joined, "Plans": self._children(plan.input)}
         if isinstance(plan, NestedLoop):
             return self._nested_loop(plan)
@@ -240,7 +231,7 @@ class PlanDescriber:
         if isinstance(plan, ColumnarScan):
             return self._columnar_scan(plan)
         if isinstance(plan, logical.Join):
-            found: Node = {"Node Type": "Columnar Join", "Join Type": _JOIN_TYPES[plan.kind]}
+            found: Node = {"Node Type": "Columnar Join", "Join Type": plan.kind.capitalize()}
             self._add_join_filter(found, plan, plan.condition)
             return {**found, "Plans": [*self._children(plan.left), _as(self._node(plan.right), "Inner")]}
         if isinstance(plan, logical.PartitionedScan):
@@ -271,6 +262,12 @@ class PlanDescriber:
     def _children(self, *inputs: logical.Plan) -> list[Node]:
         return [_as(self._node(item), "Outer") for item in inputs]
 
+    def _hash_condition(
+        self, keys: Sequence[logical.Expression], values: Sequence[logical.Expression], own: frozenset[int]
+    ) -> str:
+        text = self._texts.condition
+        return _joined([f"({text(key, own)} = {text(value)})" for key, value in zip(keys, values, strict=True)])
+
     def _hash_join(self, plan: HashJoin) -> Node:
         total = round(self._planner.cost(plan.right).total, 2)
         build: Node = {
@@ -284,15 +281,10 @@ class PlanDescriber:
         }
         self._add_actuals(build, plan.right)
         self._add_memory(build, plan)
-        condition = self._texts.condition
-        keys = [
-            f"({condition(left)} = {condition(right)})"
-            for left, right in zip(plan.left_keys, plan.right_keys, strict=True)
-        ]
         found: Node = {
             "Node Type": "Hash Join",
-            "Join Type": _JOIN_TYPES[plan.kind],
-            "Hash Cond": keys[0] if len(keys) == 1 else f"({' AND '.join(keys)})",
+            "Join Type": plan.kind.capitalize(),
+            "Hash Cond": self._hash_condition(plan.left_keys, plan.right_keys, frozenset()),
             "Plans": [*self._children(plan.left), build],
         }
         self._add_join_filter(found, plan, plan.residual)
@@ -316,7 +308,7 @@ class PlanDescriber:
                 right["Actual Startup Time"] = round(inner["Actual Startup Time"] / share, 3)
                 right["Actual Total Time"] = round(inner["Actual Total Time"] / share, 3)
                 right["Actual Rows"], right["Actual Loops"] = inner["Actual Rows"], loops
-        found = {"Node Type": "Nested Loop", "Join Type": _JOIN_TYPES[plan.kind], "Plans": [left, right]}
+        found = {"Node Type": "Nested Loop", "Join Type": plan.kind.capitalize(), "Plans": [left, right]}
         self._add_join_filter(found, plan, plan.condition)
         return found
 
@@ -433,9 +425,7 @@ class PlanDescriber:
         return found
 
     def _all_of(self, plan: logical.Scan, conditions: Sequence[logical.Expression]) -> str:
-        own = frozenset([column.id for column in plan.columns])
-        texts = [self._texts.index_condition(item, own) for item in conditions]
-        return texts[0] if len(texts) == 1 else f"({' AND '.join(texts)})"
+        return _joined([self._texts.index_condition(item, walk.produced_columns(plan)) for item in conditions])
 
     def _bitmap(self, plan: logical.Scan, path: AccessPath) -> Node:
         """Describe the Bitmap Index Scan or BitmapOr node that supplies the row keys."""
@@ -455,7 +445,7 @@ class PlanDescriber:
     def _virtual_scan(self, plan: logical.VirtualScan) -> Node:
         found: Node = {"Node Type": "Seq Scan", "Relation Name": plan.relation.name, "Alias": plan.alias}
         path = plan.path
-        own = frozenset([column.id for column in plan.columns])
+        own = walk.produced_columns(plan)
         if isinstance(path, VirtualPath) and path.key is not None:
             position, value = path.key
             found["Node Type"], found["Index Name"] = "Index Scan", plan.relation.name
@@ -467,8 +457,7 @@ class PlanDescriber:
             found["Scan Direction"] = "Backward" if path.reverse else "Forward"
             found["Index Name"] = plan.relation.name
             if path.conditions:
-                texts = [self._texts.condition(item.condition, own) for item in path.conditions]
-                found["Index Cond"] = texts[0] if len(texts) == 1 else f"({' AND '.join(texts)})"
+                found["Index Cond"] = _joined([self._texts.condition(item.condition, own) for item in path.conditions])
         return found
 
     def _primary_name(self, plan: logical.Scan) -> str:
@@ -483,6 +472,10 @@ _NAMED = (logical.Scan, HashLookup, logical.VirtualScan, logical.CteScan, logica
 """Node types whose conditions show their own columns unqualified."""
 
 _HASHED: Node = {"Node Type": "Aggregate", "Strategy": "Hashed", "Partial Mode": "Simple"}
+
+
+def _joined(conditions: list[str]) -> str:
+    return conditions[0] if len(conditions) == 1 else f"({' AND '.join(conditions)})"
 
 
 def _as(node: Node, relationship: str) -> Node:

@@ -160,10 +160,7 @@ class _Parser(TokenStream):
         return self.sql(self.text[start:end], start)
 
     def expressions(self, *ends: str) -> list[Sql]:
-        found = [self.expression(*ends, ",")]
-        while self.accept(","):
-            found.append(self.expression(*ends, ","))
-        return found
+        return self.list_of(self.expression, *ends, ",")
 
     def dynamic(self, end: str) -> tree.Dynamic:
         """Parse `text [USING argument, …]` after EXECUTE."""
@@ -287,9 +284,7 @@ class _Parser(TokenStream):
         return Target(variable, tuple(fields))
 
     def targets(self) -> list[Target]:
-        found = [self.target()]
-        while self.accept(","):
-            found.append(self.target())
+        found = self.list_of(self.target)
         for variable, steps in found:
             variable.is_scalar |= len(found) > 1 and not steps
         return found
@@ -444,9 +439,7 @@ class _Parser(TokenStream):
     def for_head(self) -> tree.Labeled:
         """Parse the part of a FOR loop between FOR and LOOP."""
         first, position = self.index, self.position
-        names = [self.dotted_name()]
-        while self.accept(","):
-            names.append(self.dotted_name())
+        names = self.list_of(self.dotted_name)
         self.require("in")
         source: Sql | tree.Dynamic
         cursor = self.namespace.find([self.values[self.index]]) if self.at_name else None

@@ -172,15 +172,42 @@ def _can_parameterize(statement: Statement) -> bool:
     DISTINCT ON, or in the ORDER BY of a grouped query, a DISTINCT query or a set operation. (A bare number there is a
     column ordinal and is never lifted.)
     """
-    return all(_can_parameterize_query(node) for node in ast.nodes(statement) if isinstance(node, Select))
+    return all(_can_parameterize_query(query) for query in _queries(statement))
 
 
 def _can_parameterize_query(query: Select) -> bool:
     if query.group_by or query.distinct is not None or query.operation is not None:
         compared: list[Expression] = [*query.group_by, *(query.distinct or ())]
         compared += [item.expression for item in query.order_by]
-        return not any(isinstance(node, ast.Parameter) and node.lifted is not None for node in ast.nodes(compared))
+        return not any(_has_lifted(expression) for expression in compared)
     return True
+
+
+def _queries(node: object) -> list[Select]:
+    """Return all `Select` nodes in a tree."""
+    found: list[Select] = []
+    waiting = [node]
+    while waiting:
+        current = waiting.pop()
+        if isinstance(current, ast.Node):
+            if isinstance(current, Select):
+                found.append(current)
+            waiting.extend(
+                value
+                for name in current.__struct_fields__
+                if isinstance(value := getattr(current, name), ast.Node | list) and value
+            )
+        elif isinstance(current, list):
+            waiting.extend(item for item in current if isinstance(item, ast.Node | list))
+    return found
+
+
+def _has_lifted(node: object) -> bool:
+    if isinstance(node, ast.Parameter):
+        return node.lifted is not None
+    if isinstance(node, ast.Node):
+        return any(_has_lifted(getattr(node, name)) for name in node.__struct_fields__)
+    return isinstance(node, list) and any(_has_lifted(item) for item in node)
 
 
 def parse_expression(text: str) -> Expression:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from frontend.builtin.registry import unchanged
 from frontend.evaluation.large_values import value_bytes
 from frontend.types.collators import collator_of
 from frontend.types.registry import hash_key, sort_key
@@ -221,7 +222,7 @@ class KnownColumn:
         self._order = sort_key(column.type)
         keys = common if self._hashing is None else [self._hashing(value) for value in common]
         self._common = dict(zip(keys, statistics.frequencies, strict=True))
-        order = self._order or _itself
+        order = self._order or unchanged
         self._ordered_common = [
             (order(value), share) for value, share in zip(common, statistics.frequencies, strict=True)
         ]
@@ -263,7 +264,7 @@ class KnownColumn:
 
     def between(self, low: object, high: object) -> float:
         """Estimate the fraction of rows with a value from `low` to `high`. None means an unbounded side."""
-        order = self._order or _itself
+        order = self._order or unchanged
         from_key = None if low is None else order(low)
         to_key = None if high is None else order(high)
         share = sum(
@@ -300,7 +301,3 @@ def _fraction(below: Any, key: Any, above: Any) -> float:
     if not isinstance(key, int | float) or not above > below:
         return 0.5
     return float((key - below) / (above - below))
-
-
-def _itself(value: Any) -> Any:
-    return value

@@ -94,14 +94,8 @@ def _constraints_by_oid(catalog: Catalog) -> dict[int, tuple[Table | Domain, Con
     }
 
 
-@scalar("pg_get_indexdef(oid)", context=True)
-def pg_get_indexdef(context: Context, oid: int) -> str | None:
-    item = context.catalog.objects.get(oid)
-    return object_ddl.index_definition(context, item) if isinstance(item, Index) else None
-
-
-@scalar("pg_get_indexdef(oid,int4,bool)", context=True)
-def pg_get_indexdef_column(context: Context, oid: int, column: int, pretty: bool) -> str | None:
+@scalar("pg_get_indexdef(oid)", "pg_get_indexdef(oid,int4,bool)", context=True)
+def pg_get_indexdef(context: Context, oid: int, column: int = 0, pretty: bool = False) -> str | None:
     item = context.catalog.objects.get(oid)
     if not isinstance(item, Index):
         return None
@@ -110,19 +104,15 @@ def pg_get_indexdef_column(context: Context, oid: int, column: int, pretty: bool
     return object_ddl.index_definition(context, item, qualified=not pretty)
 
 
-def _view(context: Context, oid: int, pretty: object) -> str | None:
+@scalar("pg_get_viewdef(oid)", "pg_get_viewdef(oid,bool)", "pg_get_viewdef(oid,int4)", context=True)
+def pg_get_viewdef(context: Context, oid: int, pretty: object = False) -> str | None:
     item = context.catalog.objects.get(oid)
     return object_ddl.view_definition(context, item, readable=bool(pretty)) if isinstance(item, AnyView) else None
 
 
-@scalar("pg_get_viewdef(oid)", "pg_get_viewdef(oid,bool)", "pg_get_viewdef(oid,int4)", context=True)
-def pg_get_viewdef(context: Context, oid: int, pretty: object = False) -> str | None:
-    return _view(context, oid, pretty)
-
-
 @scalar("pg_get_viewdef(text)", "pg_get_viewdef(text,bool)", context=True)
 def pg_get_viewdef_by_name(context: Context, name: str, pretty: bool = False) -> str | None:
-    return _view(context, object_names.relation_from_text(name, context), pretty)
+    return pg_get_viewdef(context, object_names.relation_from_text(name, context), pretty)
 
 
 @scalar("pg_get_expr(pg_node_tree,oid)", "pg_get_expr(pg_node_tree,oid,bool)", context=True)
@@ -173,7 +163,7 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
 
 def _sequences_by_column(catalog: Catalog) -> dict[tuple[int, int], Sequence]:
     """Return the first sequence that each (table OID, attribute number) owns."""
-    sequences = [item for item in catalog.objects.values() if isinstance(item, Sequence)]
+    sequences = catalog.all_of(Sequence)
     return {(item.owned_by_table, item.owned_by_column): item for item in reversed(sequences)}
 
 
@@ -212,7 +202,7 @@ def oidvectortypes(context: Context, types: list[int]) -> str:
 # ── sizes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@scalar("pg_relation_size(regclass)", "pg_relation_size(regclass,text)", context=True)
+@scalar("pg_relation_size(regclass)", "pg_relation_size(regclass,text)", "pg_table_size(regclass)", context=True)
 def pg_relation_size(context: Context, oid: int, fork: str = "main") -> int | None:
     if fork not in ("main", "fsm", "vm", "init"):
         raise SqlError("22023", "invalid fork name", hint='Valid fork names are "main", "fsm", "vm", and "init".')
@@ -228,11 +218,6 @@ def pg_relation_size(context: Context, oid: int, fork: str = "main") -> int | No
     table = context.catalog.table(item.table)
     sizes = table_sizes(context, table)
     return sum([sizes[keys.prefix(table.storage, index_id)] for index_id in item.index_ids])
-
-
-@scalar("pg_table_size(regclass)", context=True)
-def pg_table_size(context: Context, oid: int) -> int | None:
-    return pg_relation_size(context, oid)
 
 
 @scalar("pg_indexes_size(regclass)", context=True)

@@ -95,45 +95,25 @@ def _catalog_name(context: Context) -> Iterator[Row]:
 
 @rows_of(SCHEMA, "schemata")
 def _schemata(context: Context) -> Iterator[Row]:
-    for name in registry.SYSTEM_SCHEMAS:
-        yield information_row("schemata", catalog_name=context.database_name, schema_name=name, schema_owner="postgres")
-    for item in context.catalog.objects.values():
-        if isinstance(item, Schema):
-            yield information_row(
-                "schemata",
-                catalog_name=context.database_name,
-                schema_name=item.name,
-                schema_owner=owner_name(context.catalog, item.owner),
-            )
+    owners = [(name, "postgres") for name in registry.SYSTEM_SCHEMAS]
+    owners += [(item.name, owner_name(context.catalog, item.owner)) for item in context.catalog.all_of(Schema)]
+    for name, owner in owners:
+        yield information_row("schemata", catalog_name=context.database_name, schema_name=name, schema_owner=owner)
 
 
 @rows_by_object(SCHEMA, "tables", keys=("table_name",))
 def _tables(context: Context, objects: Objects) -> Iterator[Row]:
-    database = context.database_name
+    def row(schema: str, name: str, kind: str, is_insertable: bool) -> Row:
+        names = {"table_catalog": context.database_name, "table_schema": schema, "table_name": name}
+        return information_row(
+            "tables", **names, table_type=kind, is_insertable_into=_yes(is_insertable), is_typed="NO"
+        )
+
     for relation in _system_relations(objects):
-        yield information_row(
-            "tables",
-            table_catalog=database,
-            table_schema=relation.schema,
-            table_name=relation.name,
-            table_type="BASE TABLE" if relation.is_table else "VIEW",
-            is_insertable_into="NO",
-            is_typed="NO",
-        )
+        yield row(relation.schema, relation.name, "BASE TABLE" if relation.is_table else "VIEW", False)
     for schema, item in _relations(context, objects):
-        yield information_row(
-            "tables",
-            table_catalog=database,
-            table_schema=schema,
-            table_name=item.name,
-            table_type="LOCAL TEMPORARY"
-            if is_temporary(item.oid)
-            else "VIEW"
-            if isinstance(item, View)
-            else "BASE TABLE",
-            is_insertable_into=_yes(isinstance(item, Table) or bool(writable_columns(context, item))),
-            is_typed="NO",
-        )
+        kind = "LOCAL TEMPORARY" if is_temporary(item.oid) else "VIEW" if isinstance(item, View) else "BASE TABLE"
+        yield row(schema, item.name, kind, isinstance(item, Table) or bool(writable_columns(context, item)))
 
 
 @rows_by_object(SCHEMA, "views", keys=("table_name",), by_search_path=True)
@@ -197,16 +177,13 @@ def type_columns(catalog: Catalog, type_oid: int, typmod: int) -> dict[str, Any]
         }
     is_array = fact.category == "A" and fact.element and fact.length == -1
     values.update(data_type="ARRAY" if is_array else format_type(type_oid), udt_name=fact.name)
-    if type_oid in (1042, 1043):
-        if typmod >= 4:
-            values.update(
-                character_maximum_length=typmod - 4, character_octet_length=min(_MAXIMUM_OCTETS, (typmod - 4) * 4)
-            )
-        else:
-            values.update(character_octet_length=_MAXIMUM_OCTETS)
+    if type_oid in (1042, 1043) and typmod >= 4:
+        values.update(
+            character_maximum_length=typmod - 4, character_octet_length=min(_MAXIMUM_OCTETS, (typmod - 4) * 4)
+        )
     elif type_oid in (1560, 1562):
         values.update(character_maximum_length=typmod if typmod > 0 else None)
-    elif type_oid == 25:
+    elif type_oid in (25, 1042, 1043):
         values.update(character_octet_length=_MAXIMUM_OCTETS)
     elif type_oid in _INTEGER_BITS:
         values.update(numeric_precision=_INTEGER_BITS[type_oid], numeric_precision_radix=2, numeric_scale=0)
@@ -432,21 +409,12 @@ def _referential_constraints(context: Context) -> Iterator[Row]:
         )  # fmt: skip
 
 
-def _used_columns(context: Context, table: Table, constraint: Constraint) -> Iterator[tuple[Table, int]]:
-    if constraint.kind == "f":
-        target = context.catalog.table(constraint.foreign_table)
-        for number in constraint.foreign_columns:
-            yield target, number
-    else:
-        for number in constraint.columns:
-            yield table, number
-
-
 @rows_of(SCHEMA, "constraint_column_usage")
 def _constraint_column_usage(context: Context) -> Iterator[Row]:
     database = context.database_name
     for schema, table, constraint in _constraints(context):
-        for used, number in _used_columns(context, table, constraint):
+        used = context.catalog.table(constraint.foreign_table) if constraint.kind == "f" else table
+        for number in constraint.foreign_columns if constraint.kind == "f" else constraint.columns:
             place = schema_name(context.catalog, used)
             column = used.columns[number - 1].name
             yield (database, place, used.name, column, database, schema, constraint.name)
@@ -480,9 +448,7 @@ def _constraint_table_usage(context: Context) -> Iterator[Row]:
 @rows_of(SCHEMA, "sequences")
 def _sequences(context: Context) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
-        if not isinstance(item, Sequence):
-            continue
+    for item in catalog.all_of(Sequence):
         table = catalog.objects.get(item.owned_by_table)
         if isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity:
             continue  # An identity column's sequence is an implementation detail.

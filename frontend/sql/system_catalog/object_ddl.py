@@ -57,13 +57,8 @@ def schema_name(catalog: Catalog, item: Relation | UserType) -> str:
 
 def is_visible(context: Context, item: Relation) -> bool:
     """Check whether the relation's unqualified name resolves to it under the search path."""
-    catalog = context.catalog
-    for name in context.search_path:
-        schema = catalog.schema(name)
-        found = None if schema is None else catalog.relation(schema.oid, item.name)
-        if found is not None:
-            return found.oid == item.oid
-    return False
+    found = context.catalog.relation_in(context.search_path, item.name)
+    return found is not None and found.oid == item.oid
 
 
 def relation_text(context: Context, item: Relation) -> str:
@@ -413,8 +408,7 @@ def remove_visible_schemas(context: Context, tree: Node) -> dict[int, list[str]]
     with_names = {node.name for node in ast.nodes(tree) if isinstance(node, ast.CommonTable)}
     for node in ast.nodes(tree):
         if isinstance(node, TableItem) and node.relation.schema is not None:
-            schema = catalog.schema(node.relation.schema)
-            found = None if schema is None else catalog.relation(schema.oid, node.relation.name)
+            found = catalog.relation_in([node.relation.schema], node.relation.name)
             if isinstance(found, Table | View):
                 tables[id(node)] = [column.name for column in found.columns if not column.dropped]
             is_found = (found is not None and is_visible(context, found)) or node.relation.schema == "pg_catalog"

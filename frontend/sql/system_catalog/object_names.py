@@ -6,6 +6,7 @@ installs the resolvers in the type registry.
 
 from __future__ import annotations
 
+import re
 from functools import cache
 
 from frontend.builtin import catalog_rows
@@ -24,41 +25,19 @@ from frontend.types.registry import format_type, is_known_type, type_by_name
 from storage.catalog.objects import CompositeType, Relation, Role, Schema
 from storage.encoding.ascii_case import lower_ascii
 
+_NAME_PART = re.compile(r'\s*+(?:"((?:[^"]++|"")++)"|([^\s."][^\s.]*+))\s*+(\.|\Z)')
+
 
 def split_name(text: str) -> list[str]:
     """Split a possibly qualified and quoted name into its parts. Raise 42602 if it is malformed."""
     parts: list[str] = []
-    place, length = 0, len(text)
-    while True:
-        while place < length and text[place].isspace():
-            place += 1
-        if place < length and text[place] == '"':
-            end, part = place + 1, ""
-            while True:
-                close = text.find('"', end)
-                if close < 0:
-                    raise SqlError("42602", "invalid name syntax")
-                part += text[end:close]
-                if text[close + 1 : close + 2] != '"':
-                    break
-                part += '"'
-                end = close + 2
-            place = close + 1
-        else:
-            begin = place
-            while place < length and text[place] != "." and not text[place].isspace():
-                place += 1
-            part = lower_ascii(text[begin:place])
-        if not part:
-            raise SqlError("42602", "invalid name syntax")
-        parts.append(part)
-        while place < length and text[place].isspace():
-            place += 1
-        if place == length:
+    place = 0
+    while found := _NAME_PART.match(text, place):
+        parts.append(found[1].replace('""', '"') if found[1] else lower_ascii(found[2]))
+        if not found[3]:
             return parts
-        if text[place] != ".":
-            raise SqlError("42602", "invalid name syntax")
-        place += 1
+        place = found.end()
+    raise SqlError("42602", "invalid name syntax")
 
 
 def _builtin_name(text: str) -> str | None:

@@ -17,10 +17,9 @@ COMMANDS = {"*": "ALL", "r": "SELECT", "a": "INSERT", "w": "UPDATE", "d": "DELET
 
 
 def _policies(context: Context) -> Iterator[tuple[Table, Policy]]:
-    for item in context.catalog.objects.values():
-        if isinstance(item, Table):
-            for policy in sorted(item.policies, key=lambda policy: policy.oid):
-                yield item, policy
+    for item in context.catalog.all_of(Table):
+        for policy in sorted(item.policies, key=lambda policy: policy.oid):
+            yield item, policy
 
 
 @rows_of("pg_catalog", "pg_policy")

@@ -698,9 +698,8 @@ def _pg_namespace(context: Context) -> Iterator[Row]:
     usage = ["postgres=UC/postgres", "=U/postgres"]
     system = [(oid, name, BOOTSTRAP_ROLE_OID, usage) for name, oid in registry.SYSTEM_SCHEMAS.items()]
     yield from with_changed_acls(context.catalog, "schema", system, 3)
-    for item in context.catalog.objects.values():
-        if isinstance(item, Schema):
-            yield (item.oid, item.name, item.owner, acl_texts(context.catalog, item.acl))
+    for item in context.catalog.all_of(Schema):
+        yield (item.oid, item.name, item.owner, acl_texts(context.catalog, item.acl))
 
 
 @rows_of("pg_catalog", "pg_description")

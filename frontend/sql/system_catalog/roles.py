@@ -18,12 +18,6 @@ from storage.catalog.objects import DATABASE_OID, Role
 HIDDEN_PASSWORD = "********"
 
 
-def _roles(context: Context) -> Iterator[Role]:
-    for item in context.catalog.objects.values():
-        if isinstance(item, Role):
-            yield item
-
-
 def _valid_until(role: Role) -> int | None:
     return None if role.valid_until is None else parse_catalog_timestamp(role.valid_until)
 
@@ -34,7 +28,7 @@ def _setting_texts(settings: dict[str, str]) -> list[str] | None:
 
 @rows_of("pg_catalog", "pg_authid", from_catalog=False)
 def _pg_authid(context: Context) -> Iterator[Row]:
-    for role in _roles(context):
+    for role in context.catalog.all_of(Role):
         yield (
             role.oid, role.name, role.superuser, role.inherit, role.create_role, role.create_database, role.login,
             role.replication, role.bypass_rls, role.connection_limit, role.password, _valid_until(role),
@@ -43,7 +37,7 @@ def _pg_authid(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_roles", from_catalog=False)
 def _pg_roles(context: Context) -> Iterator[Row]:
-    for role in _roles(context):
+    for role in context.catalog.all_of(Role):
         yield (
             role.name, role.superuser, role.inherit, role.create_role, role.create_database, role.login,
             role.replication, role.connection_limit, HIDDEN_PASSWORD, _valid_until(role), role.bypass_rls,
@@ -57,8 +51,8 @@ def _iam_pg_role_mappings(context: Context) -> Iterator[Row]:
 
     `iam_oid` is a checksum of the ARN. `grantor_pg_role_name` is NULL if the grantor has been dropped.
     """
-    names = {role.oid: role.name for role in _roles(context)}
-    for role in _roles(context):
+    names = {role.oid: role.name for role in context.catalog.all_of(Role)}
+    for role in context.catalog.all_of(Role):
         for arn, grantor in role.iam_principals.items():
             yield (zlib.crc32(arn.encode()), arn, role.oid, role.name, grantor, names.get(grantor))
 
@@ -72,21 +66,21 @@ def _user(role: Role, password: str | None) -> Row:
 
 @rows_of("pg_catalog", "pg_user", from_catalog=False)
 def _pg_user(context: Context) -> Iterator[Row]:
-    for role in _roles(context):
+    for role in context.catalog.all_of(Role):
         if role.login:
             yield _user(role, HIDDEN_PASSWORD)
 
 
 @rows_of("pg_catalog", "pg_shadow", from_catalog=False)
 def _pg_shadow(context: Context) -> Iterator[Row]:
-    for role in _roles(context):
+    for role in context.catalog.all_of(Role):
         if role.login:
             yield _user(role, role.password)
 
 
 @rows_of("pg_catalog", "pg_group")
 def _pg_group(context: Context) -> Iterator[Row]:
-    roles = list(_roles(context))
+    roles = context.catalog.all_of(Role)
     for role in roles:
         if not role.login:
             members = [other.oid for other in roles if any(item.role == role.oid for item in other.member_of)]
@@ -95,7 +89,7 @@ def _pg_group(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_auth_members")
 def _pg_auth_members(context: Context) -> Iterator[Row]:
-    for member in _roles(context):
+    for member in context.catalog.all_of(Role):
         for item in member.member_of:
             oid = 0x80000000 + ((item.role * 65_537 + member.oid) * 65_537 + item.grantor) % 0x7FFFFFFF
             yield (oid, item.role, member.oid, item.grantor, item.admin, item.inherit, item.settable)
@@ -117,7 +111,7 @@ def _pg_db_role_setting(context: Context) -> Iterator[Row]:
     found: list[tuple[int, int, dict[str, str]]] = []
     for database in context.catalog.databases:
         found += [(0, 0, database.default_settings), (database.oid, 0, database.settings)]
-    for role in _roles(context):
+    for role in context.catalog.all_of(Role):
         found += [(0, role.oid, role.settings), (DATABASE_OID, role.oid, role.database_settings)]
         found += [(database_oid, role.oid, settings) for database_oid, settings in role.other_settings.items()]
     for database_oid, role_oid, settings in found:

@@ -36,7 +36,7 @@ def database_size(context: Context, oid: int) -> int:
         return 0
     sizes = logical_sizes.finish(context.system.measure_sizes())
     principal, total = Principal(catalog, context.principal.role), 0  # pg_database_owner differs by database
-    for table in [item for item in catalog.objects.values() if isinstance(item, Table)]:
+    for table in catalog.all_of(Table):
         shown = int if _sees_exact_size(principal, table) else whole_pages
         total += sum([shown(sizes.get(prefix, 0)) for prefix in logical_sizes.prefixes_of(catalog, table)])
     return total

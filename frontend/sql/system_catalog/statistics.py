@@ -44,9 +44,8 @@ def analyze_count(activity: TableActivity) -> int:
 
 
 def _tables(context: Context) -> Iterator[tuple[str, Table]]:
-    for item in context.catalog.objects.values():
-        if isinstance(item, Table):
-            yield schema_name(context.catalog, item), item
+    for item in context.catalog.all_of(Table):
+        yield schema_name(context.catalog, item), item
 
 
 @rows_of("pg_catalog", "pg_stat_all_tables", "pg_stat_user_tables", from_catalog=False)
@@ -101,9 +100,8 @@ def _pg_statio_tables(context: Context) -> Iterator[Row]:
 
 def _indexes(context: Context) -> Iterator[tuple[str, Table, Index]]:
     catalog = context.catalog
-    for item in catalog.objects.values():
-        if isinstance(item, Index):
-            yield schema_name(catalog, item), catalog.table(item.table), item
+    for item in catalog.all_of(Index):
+        yield schema_name(catalog, item), catalog.table(item.table), item
 
 
 @rows_of("pg_catalog", "pg_stat_all_indexes", "pg_stat_user_indexes")
@@ -120,9 +118,8 @@ def _pg_statio_indexes(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_statio_all_sequences", "pg_statio_user_sequences")
 def _pg_statio_sequences(context: Context) -> Iterator[Row]:
-    for item in context.catalog.objects.values():
-        if isinstance(item, Sequence):
-            yield (item.oid, schema_name(context.catalog, item), item.name, 0, 0)
+    for item in context.catalog.all_of(Sequence):
+        yield (item.oid, schema_name(context.catalog, item), item.name, 0, 0)
 
 
 @rows_of("pg_catalog", "pg_stat_database", from_catalog=False)

@@ -72,16 +72,15 @@ def _statements(context: Context) -> Iterator[Row]:
 def _storage(context: Context) -> Iterator[Row]:
     """The storage id and index id of each table and index, and the bytes in its live keys and values."""
     catalog = context.catalog
-    for item in catalog.objects.values():
-        if isinstance(item, Table):
-            schema = schema_name(catalog, item)
-            sizes = table_sizes(context, item)
-            size = sizes.get(keys.prefix(item.storage, 0), 0)
-            yield (schema, item.name, item.oid, item.storage, None, 0, size)
-            for index in catalog.indexes_of(item):
-                if not index.holds_rows:
-                    size = sum([sizes.get(keys.prefix(item.storage, each), 0) for each in index.index_ids])
-                    yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
+    for item in catalog.all_of(Table):
+        schema = schema_name(catalog, item)
+        sizes = table_sizes(context, item)
+        size = sizes.get(keys.prefix(item.storage, 0), 0)
+        yield (schema, item.name, item.oid, item.storage, None, 0, size)
+        for index in catalog.indexes_of(item):
+            if not index.holds_rows:
+                size = sum([sizes.get(keys.prefix(item.storage, each), 0) for each in index.index_ids])
+                yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
 
 
 @rows_of("sys", "ranges", from_catalog=False)

@@ -18,22 +18,18 @@ def owner_name(catalog: Catalog, oid: int) -> str:
     return role.name if role is not None else f"unknown (OID={oid})"
 
 
+def _name_and_owner(catalog: Catalog, item: Table | View | Sequence) -> Row:
+    return schema_name(catalog, item), item.name, owner_name(catalog, item.owner)
+
+
 @rows_of("pg_catalog", "pg_tables")
 def _pg_tables(context: Context) -> Iterator[Row]:
     catalog = context.catalog
     for item in catalog.objects.values():
         if isinstance(item, Table) and not isinstance(item, MaterializedView):
             foreign = bool(item.referenced_by) or any(constraint.kind == "f" for constraint in item.constraints)
-            yield (
-                schema_name(catalog, item),
-                item.name,
-                owner_name(catalog, item.owner),
-                None,
-                bool(item.indexes),
-                False,
-                foreign or bool(item.triggers),
-                item.row_security,
-            )
+            has_triggers = foreign or bool(item.triggers)
+            yield (*_name_and_owner(catalog, item), None, bool(item.indexes), False, has_triggers, item.row_security)
     for row in _system_relations("r"):
         yield (row[0], row[1], "postgres", row[2], False, False, False, False)
 
@@ -53,12 +49,7 @@ def _pg_views(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
     for item in objects:
         if isinstance(item, View):
-            yield (
-                schema_name(catalog, item),
-                item.name,
-                owner_name(catalog, item.owner),
-                view_definition(context, item),
-            )
+            yield (*_name_and_owner(catalog, item), view_definition(context, item))
     for row in _system_relations("v"):
         yield (row[0], row[1], "postgres", None)
 
@@ -66,17 +57,14 @@ def _pg_views(context: Context, objects: Objects) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_matviews", from_catalog=False)
 def _pg_matviews(context: Context) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
-        if isinstance(item, MaterializedView):
-            yield (
-                schema_name(catalog, item),
-                item.name,
-                owner_name(catalog, item.owner),
-                None,
-                bool(item.indexes),
-                item.populated,
-                view_definition(context, item),
-            )
+    for item in catalog.all_of(MaterializedView):
+        yield (
+            *_name_and_owner(catalog, item),
+            None,
+            bool(item.indexes),
+            item.populated,
+            view_definition(context, item),
+        )
 
 
 @rows_by_object("pg_catalog", "pg_indexes", keys=("tablename", "indexname"), by_search_path=True)
@@ -91,21 +79,9 @@ def _pg_indexes(context: Context, objects: Objects) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_sequences", from_catalog=False)
 def _pg_sequences(context: Context) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
-        if isinstance(item, Sequence):
-            yield (
-                schema_name(catalog, item),
-                item.name,
-                owner_name(catalog, item.owner),
-                item.type,
-                item.start,
-                item.minimum,
-                item.maximum,
-                item.increment,
-                item.cycle,
-                item.cache,
-                context.system.sequence_last_value(item),
-            )
+    for item in catalog.all_of(Sequence):
+        options = item.type, item.start, item.minimum, item.maximum, item.increment, item.cycle, item.cache
+        yield (*_name_and_owner(catalog, item), *options, context.system.sequence_last_value(item))
 
 
 @rows_of("pg_catalog", "pg_rules", from_catalog=False)

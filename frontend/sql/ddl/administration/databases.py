@@ -236,7 +236,7 @@ def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
     inside = environment.catalogs.by_database[database.oid]
     objects = [oid for oid, item in inside.objects.items() if not isinstance(item, Role | Database)]
     draft.for_database(inside).drop(*objects)
-    for role in [item for item in draft.catalog.objects.values() if isinstance(item, Role)]:
+    for role in draft.catalog.all_of(Role):
         if database.oid in role.other_settings:
             draft.put(role.with_settings_in(database.oid, {}))
     draft.drop(database.oid)

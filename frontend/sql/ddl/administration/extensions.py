@@ -35,9 +35,9 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
     """Execute CREATE EXTENSION."""
     catalog, context = environment.draft.catalog, environment.context
     if node.name in catalog.extensions or node.name == PLPGSQL.name:
-        if not node.if_not_exists:
-            raise SqlError("42710", f'extension "{node.name}" already exists')
-        context.notice("42710", f'extension "{node.name}" already exists, skipping')
+        names.report_duplicate(
+            environment, "42710", f'extension "{node.name}" already exists', skips=node.if_not_exists
+        )
         return "CREATE EXTENSION"
     fact = EXTENSIONS.get(node.name)
     if fact is None:

@@ -349,9 +349,7 @@ def drop_role(environment: DdlEnvironment, node: ast.DropRole) -> str:
             raise SqlError("22023", "cannot use special role specifier in DROP ROLE")
         role = draft.catalog.role(spec.name)
         if role is None:
-            if not node.if_exists:
-                raise SqlError("42704", f'role "{spec.name}" does not exist')
-            context.notice("00000", f'role "{spec.name}" does not exist, skipping')
+            names.report_missing(environment, "42704", f'role "{spec.name}" does not exist', skips=node.if_exists)
             continue
         if role.oid == context.role_oid:
             raise SqlError("55006", "current user cannot be dropped")

@@ -39,9 +39,7 @@ def create_schema(
     names.require_settable(environment, owner)
     _check_name(name)
     if environment.draft.catalog.schema(name) is not None or name in registry.SYSTEM_SCHEMAS:
-        if not node.if_not_exists:
-            raise SqlError("42P06", f'schema "{name}" already exists')
-        environment.context.notice("42P06", f'schema "{name}" already exists, skipping')
+        names.report_duplicate(environment, "42P06", f'schema "{name}" already exists', skips=node.if_not_exists)
         return "CREATE SCHEMA"
     draft = environment.draft
     acl, database = initial_acl(draft.catalog, "n", owner), draft.catalog.database_oid

@@ -189,7 +189,7 @@ def _refuse_circles(catalog: Catalog, role: int, members: Sequence[int], grantor
 
 
 def _grants(catalog: Catalog) -> list[Grant]:
-    roles = [item for item in catalog.objects.values() if isinstance(item, Role)]
+    roles = catalog.all_of(Role)
     return [Grant(role.oid, membership) for role in roles for membership in role.member_of]
 
 

@@ -106,9 +106,8 @@ def check_integrity(view: Tables, scratch: Path) -> Integrity:
     unindexed = Rdict(str(scratch), Options(raw_mode=True))
     try:
         for catalog in view.catalogs.by_database.values():
-            for table in catalog.objects.values():
-                if isinstance(table, Table):
-                    _TableCheck(view, catalog, table, result, unindexed).run()
+            for table in catalog.all_of(Table):
+                _TableCheck(view, catalog, table, result, unindexed).run()
     finally:
         unindexed.close()
     return result

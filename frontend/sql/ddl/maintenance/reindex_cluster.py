@@ -50,7 +50,7 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
             message = f'unrecognized REINDEX option "{option.name}"'
             raise SqlError("42601", message, position=option.position or None)
     principal, database = environment.context.principal, environment.draft.catalog.database
-    tables = [item for item in environment.draft.catalog.objects.values() if isinstance(item, Table)]
+    tables = environment.draft.catalog.all_of(Table)
     if node.relation is not None:
         yield from _reindex_relation(environment, node)
     elif node.kind == "system" and node.concurrently:

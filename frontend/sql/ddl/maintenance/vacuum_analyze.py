@@ -135,7 +135,7 @@ def _refuse_combinations(node: ast.Vacuum, flags: dict[str, bool], workers: int,
 
 def _targets(environment: DdlEnvironment, node: ast.Vacuum, tag: str) -> list[Table]:
     if not node.targets:
-        every = [item for item in environment.draft.catalog.objects.values() if isinstance(item, Table)]
+        every = environment.draft.catalog.all_of(Table)
         return [table for table in every if _may_maintain(environment, table, tag)]
     tables: list[Table] = []
     for target in node.targets:

@@ -58,7 +58,10 @@ class _Qualifier:
     def query(self, node: ast.Select, scope: Scope) -> None:
         """Qualify a query and everything nested in it."""
         scope = self.with_queries(node.with_, scope)
-        self.inside([node.left, node.right, node.from_], scope)
+        for branch in (node.left, node.right):
+            if branch is not None:
+                self.query(branch, scope)
+        self.inside(node.from_, scope)
         for name in node.__struct_fields__:
             if name not in ("with_", "left", "right", "from_", "position"):
                 self.inside(getattr(node, name), scope)
@@ -102,8 +105,7 @@ class _Qualifier:
         catalog = self.environment.draft.catalog
         path = (name.schema,) if name.schema is not None else tuple(self.environment.context.search_path)
         for candidate in path:
-            schema = catalog.schema(candidate)
-            found = None if schema is None else catalog.relation(schema.oid, name.name)
+            found = catalog.relation_in([candidate], name.name)
             if isinstance(found, Table | View | Sequence):
                 self.relations[found.oid] = None
             elif registry.find(candidate, name.name) is None and found is None:

@@ -95,14 +95,8 @@ def constraint_is_taken(environment: DdlEnvironment, table: Table, name: str) ->
 
     Like PostgreSQL, Boreal avoids such names when it generates a constraint name.
     """
-    for item in environment.draft.catalog.objects.values():
-        if (
-            isinstance(item, Table)
-            and item.schema == table.schema
-            and any(constraint.name == name for constraint in item.constraints)
-        ):
-            return True
-    return False
+    tables = [item for item in environment.draft.catalog.all_of(Table) if item.schema == table.schema]
+    return any(constraint.name == name for item in tables for constraint in item.constraints)
 
 
 # ── keys ────────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -324,8 +318,6 @@ def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, 
 def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     reference = node.references
     assert reference is not None
-    if reference.match == "partial":
-        raise SqlError("0A000", "MATCH PARTIAL not yet implemented", position=node.position or None)
     schema = environment.draft.catalog.objects[table.schema]
     assert isinstance(schema, Schema)
     # PostgreSQL looks the table up by name again, which requires USAGE on its schema.

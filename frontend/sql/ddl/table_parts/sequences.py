@@ -8,7 +8,7 @@ the meantime. A new sequence also gets a new generation, because a rolled-back s
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -39,21 +39,6 @@ SERIAL_TYPES = {
     "serial2": oids.INT2,
 }
 """The serial pseudo-types of CREATE TABLE, which create a sequence, and their integer types."""
-
-
-class _Fields(TypedDict, total=False):
-    type: int
-    start: int
-    increment: int
-    minimum: int
-    maximum: int
-    cache: int
-    cycle: bool
-    first: int | None
-    first_is_called: bool
-    unlogged: bool
-    owned_by_table: int
-    owned_by_column: int
 
 
 def next_value_expression(environment: DdlEnvironment, sequence: Sequence) -> str:
@@ -91,7 +76,6 @@ def _with_options(
     new: bool,
 ) -> Sequence:
     given = _given(options)
-    fields: _Fields = {}
     type_oid = sequence.type
     if "as" in given:
         type_name = given["as"]
@@ -100,36 +84,38 @@ def _with_options(
         if type_oid not in _LIMITS:
             what = "identity column type" if sequence.owned_by_column and new else "sequence type"
             raise SqlError("22023", f"{what} must be smallint, integer, or bigint")
-        fields["type"] = type_oid
     increment = given.get("increment", sequence.increment)
     if increment == 0:
         raise SqlError("22023", "INCREMENT must not be zero")
     ascending = increment > 0
     minimum, maximum = _bounds(sequence, given, type_oid, ascending, new)
     start = given.get("start", (minimum if ascending else maximum) if new else sequence.start)
-    if start < minimum:
-        raise SqlError("22023", f"START value ({start}) cannot be less than MINVALUE ({minimum})")
-    if start > maximum:
-        raise SqlError("22023", f"START value ({start}) cannot be greater than MAXVALUE ({maximum})")
+    _check_within("START", start, minimum, maximum)
     cache = given.get("cache", sequence.cache)
     if cache <= 0:
         raise SqlError("22023", f"CACHE ({cache}) must be greater than zero")
-    fields["increment"], fields["minimum"], fields["maximum"] = increment, minimum, maximum
-    fields["start"], fields["cache"] = start, cache
+    changed = msgspec.structs.replace(
+        sequence, type=type_oid, increment=increment, minimum=minimum, maximum=maximum, start=start, cache=cache
+    )
     if "cycle" in given:
-        fields["cycle"] = bool(given["cycle"])
+        changed = msgspec.structs.replace(changed, cycle=bool(given["cycle"]))
     if "restart" in given:
         first = start if given["restart"] is None else given["restart"]
-        if first < minimum:
-            raise SqlError("22023", f"RESTART value ({first}) cannot be less than MINVALUE ({minimum})")
-        if first > maximum:
-            raise SqlError("22023", f"RESTART value ({first}) cannot be greater than MAXVALUE ({maximum})")
-        fields["first"], fields["first_is_called"] = first, False
+        _check_within("RESTART", first, minimum, maximum)
+        changed = msgspec.structs.replace(changed, first=first, first_is_called=False)
     if "logged" in given or "unlogged" in given:
-        fields["unlogged"] = "unlogged" in given
+        changed = msgspec.structs.replace(changed, unlogged="unlogged" in given)
     if "owned by" in given:
-        fields.update(_owner_column(environment, sequence, given["owned by"]))
-    return msgspec.structs.replace(sequence, **fields)
+        table, column = _owner_column(environment, sequence, given["owned by"])
+        changed = msgspec.structs.replace(changed, owned_by_table=table, owned_by_column=column)
+    return changed
+
+
+def _check_within(option: str, value: int, minimum: int, maximum: int) -> None:
+    if value < minimum:
+        raise SqlError("22023", f"{option} value ({value}) cannot be less than MINVALUE ({minimum})")
+    if value > maximum:
+        raise SqlError("22023", f"{option} value ({value}) cannot be greater than MAXVALUE ({maximum})")
 
 
 def _given(options: Items[ast.SequenceOption]) -> dict[str, Any]:
@@ -168,11 +154,11 @@ def _bounds(sequence: Sequence, given: dict[str, Any], type_oid: int, ascending:
     return minimum, maximum
 
 
-def _owner_column(environment: DdlEnvironment, sequence: Sequence, parts: list[str]) -> _Fields:
+def _owner_column(environment: DdlEnvironment, sequence: Sequence, parts: list[str]) -> tuple[int, int]:
     if len(parts) == 1:
         if parts[0] != "none":
             raise SqlError("42601", "invalid OWNED BY option", hint="Specify OWNED BY table.column or OWNED BY NONE.")
-        return {"owned_by_table": 0, "owned_by_column": 0}
+        return 0, 0
     table = names.require_relation(environment, names.relation_name(parts[:-1]))
     if not isinstance(table, Table | View):
         raise SqlError("42809", f'sequence cannot be owned by relation "{table.name}"')
@@ -180,10 +166,7 @@ def _owner_column(environment: DdlEnvironment, sequence: Sequence, parts: list[s
         raise SqlError("55000", "sequence must have same owner as table it is linked to")
     if table.schema != sequence.schema:
         raise SqlError("55000", "sequence must be in same schema as table it is linked to")
-    column = names.find_column(table, parts[-1])
-    if column is None:
-        raise SqlError("42703", f'column "{parts[-1]}" of relation "{table.name}" does not exist')
-    return {"owned_by_table": table.oid, "owned_by_column": column.number}
+    return table.oid, names.require_column(table, parts[-1]).number
 
 
 def owned_sequence(
@@ -241,9 +224,9 @@ def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> st
     """Execute CREATE SEQUENCE."""
     schema = names.creation_schema(environment, node.relation, node.persistence)
     if environment.draft.catalog.relation(schema.oid, node.relation.name) is not None:
-        if not node.if_not_exists:
-            raise names.duplicate_relation(node.relation.name)
-        environment.context.notice("42P07", f'relation "{node.relation.name}" already exists, skipping')
+        names.report_duplicate(
+            environment, "42P07", f'relation "{node.relation.name}" already exists', skips=node.if_not_exists
+        )
         return "CREATE SEQUENCE"
     owner = names.current_role_oid(environment)
     sequence = new_sequence(environment, schema.oid, node.relation.name, node.options, owner=owner)
@@ -257,11 +240,8 @@ def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> st
 @as_generator
 def alter_sequence(environment: DdlEnvironment, node: ast.AlterSequence) -> str:
     """Execute ALTER SEQUENCE with a list of options."""
-    found = names.find_relation(environment, node.relation)
+    found = names.relation_to_alter(environment, node.relation, if_exists=node.if_exists)
     if found is None:
-        if not node.if_exists:
-            raise names.missing_relation(environment, node.relation)
-        environment.context.notice("00000", f'relation "{node.relation.name}" does not exist, skipping')
         return "ALTER SEQUENCE"
     names.require_owner(environment, found)
     if not isinstance(found, Sequence):
@@ -288,11 +268,7 @@ def altered(environment: DdlEnvironment, sequence: Sequence, options: Items[ast.
     last = environment.context.system.sequence_last_value(sequence)
     if last is None:
         return msgspec.structs.replace(changed, first=sequence.start if sequence.first is None else sequence.first)
-    if not changed.minimum <= last <= changed.maximum:
-        bound = "MAXVALUE" if last > changed.maximum else "MINVALUE"
-        side = "greater" if last > changed.maximum else "less"
-        limit = changed.maximum if last > changed.maximum else changed.minimum
-        raise SqlError("22023", f"RESTART value ({last}) cannot be {side} than {bound} ({limit})")
+    _check_within("RESTART", last, changed.minimum, changed.maximum)
     return changed
 
 

@@ -69,10 +69,8 @@ _OF_MATERIALIZED_VIEWS = frozenset(
     )
 )  # fmt: skip
 
-# The name of each action in error messages.
+# The names of actions in error messages, where they differ from the action's kind in upper case.
 _ACTION_NAMES = {
-    "add column": "ADD COLUMN",
-    "drop column": "DROP COLUMN",
     "alter column type": "ALTER COLUMN ... SET DATA TYPE",
     "set default": "ALTER COLUMN ... SET DEFAULT",
     "drop default": "ALTER COLUMN ... DROP DEFAULT",
@@ -83,10 +81,6 @@ _ACTION_NAMES = {
     "set identity": "ALTER COLUMN ... SET",
     "drop identity": "ALTER COLUMN ... DROP IDENTITY",
     "set statistics": "ALTER COLUMN ... SET STATISTICS",
-    "add constraint": "ADD CONSTRAINT",
-    "drop constraint": "DROP CONSTRAINT",
-    "validate constraint": "VALIDATE CONSTRAINT",
-    "alter constraint": "ALTER CONSTRAINT",
     "owner": "OWNER TO",
     "set options": "SET",
     "reset options": "RESET",
@@ -107,9 +101,6 @@ _PASS = {
     "add constraint": 5,
 }
 
-# Actions that request a state every table is already in.
-_NO_EFFECT = frozenset({"set without oids"})
-
 
 @executes(ast.AlterTable)
 def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
@@ -117,11 +108,8 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
     tag = f"ALTER {node.kind.upper()}"
     if node.kind == "foreign table":
         raise SqlError("42P01", f'relation "{names.written(node.relation)}" does not exist')
-    found = names.find_relation(environment, node.relation)
+    found = names.relation_to_alter(environment, node.relation, if_exists=node.if_exists)
     if found is None:
-        if not node.if_exists:
-            raise names.missing_relation(environment, node.relation)
-        environment.context.notice("00000", f'relation "{node.relation.name}" does not exist, skipping')
         return tag
     names.require_owner(environment, found)
     _check_kind(node, found)
@@ -183,12 +171,9 @@ def _run(environment: DdlEnvironment, oid: int, action: Action, node: ast.AlterT
     handler = _HANDLERS.get(action.kind)
     if handler is not None:
         yield from handler(environment, oid, action)
-        return
-    if action.kind in _NO_EFFECT:
-        return
-    if action.kind == "set tablespace" and action.value == "pg_default":
-        return
-    raise unsupported(f"ALTER {node.kind.upper()} … {action.kind.upper()}")
+    elif action.kind != "set without oids" and (action.kind, action.value) != ("set tablespace", "pg_default"):
+        # These two request a state that every table is already in.
+        raise unsupported(f"ALTER {node.kind.upper()} … {action.kind.upper()}")
 
 
 # ── constraints ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -207,16 +192,15 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
         message = f"cannot drop constraint {action.name} on table {table.name} because {owner} requires it"
         raise SqlError("2BP01", message, hint=f"You can drop {owner} instead.")
     if found is None:
-        if not action.if_exists:
-            raise SqlError("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
-        environment.context.notice(
-            "00000", f'constraint "{action.name}" of relation "{table.name}" does not exist, skipping'
+        names.report_missing(
+            environment,
+            "42704",
+            f'constraint "{action.name}" of relation "{table.name}" does not exist',
+            skips=action.if_exists,
         )
         return
     tables = subtree(environment.draft.catalog, table)
-    removal = Removal(environment, cascade=action.cascade)
-    removal.add(DropTarget("constraint", oid, found.oid))
-    removal.run()
+    Removal(environment, cascade=action.cascade).run(DropTarget("constraint", oid, found.oid))
     for before in tables:
         yield from table_rewrite.release_row_key(environment, before)
 
@@ -293,9 +277,7 @@ def _set_owner(environment: DdlEnvironment, oid: int, action: Action) -> None:
     names.require_settable(environment, owner)
     if not environment.context.principal.is_superuser:
         Principal(environment.context.authority, owner).require_schema(names.schema_of(environment, relation), "C")
-    owned = [
-        item for item in draft.catalog.objects.values() if isinstance(item, Sequence) and item.owned_by_table == oid
-    ]
+    owned = [item for item in draft.catalog.all_of(Sequence) if item.owned_by_table == oid]
     changed: list[CatalogObject] = [owned_by(item, owner) for item in (relation, *owned)]
     if isinstance(relation, Table):
         changed.extend(owned_by(index, owner) for index in draft.catalog.indexes_of(relation))

@@ -19,6 +19,7 @@ from frontend.sql.compiler.row_functions import Row
 from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.names import report_duplicate, report_missing
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import constraints, table_rewrite
 from frontend.sql.ddl.table_parts.columns import (
@@ -63,9 +64,12 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     table = draft.catalog.table(oid)
     name = action.column.name
     if names.find_column(table, name) is not None:
-        if not action.if_not_exists:
-            raise SqlError("42701", f'column "{name}" of relation "{table.name}" already exists')
-        environment.context.notice("42701", f'column "{name}" of relation "{table.name}" already exists, skipping')
+        report_duplicate(
+            environment,
+            "42701",
+            f'column "{name}" of relation "{table.name}" already exists',
+            skips=action.if_not_exists,
+        )
         return
     if len(table.columns) >= COLUMNS_MAX:
         raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
@@ -141,13 +145,11 @@ def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     name = action.name or ""
     column = names.find_column(table, name)
     if column is None:
-        if not action.if_exists:
-            raise SqlError("42703", f'column "{name}" of relation "{table.name}" does not exist')
-        environment.context.notice("00000", f'column "{name}" of relation "{table.name}" does not exist, skipping')
+        report_missing(
+            environment, "42703", f'column "{name}" of relation "{table.name}" does not exist', skips=action.if_exists
+        )
         return
-    removal = Removal(environment, cascade=action.cascade)
-    removal.add(DropTarget("column", oid, column.number))
-    removal.run()
+    Removal(environment, cascade=action.cascade).run(DropTarget("column", oid, column.number))
     yield from table_rewrite.release_row_key(environment, table)
 
 
@@ -159,22 +161,10 @@ def _set_default(environment: DdlEnvironment, oid: int, action: Action) -> None:
     relation = environment.draft.catalog.objects[oid]
     assert isinstance(relation, Table | View)
     column = names.require_column(relation, action.name or "")
-    if column.identity:
-        raise SqlError(
-            "42601",
-            f'column "{column.name}" of relation "{relation.name}" is an identity column',
-            hint=None
-            if action.kind == "set default"
-            else "Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead.",
-        )
-    if column.generated:
-        raise SqlError(
-            "42601",
-            f'column "{column.name}" of relation "{relation.name}" is a generated column',
-            hint=None
-            if action.kind == "set default"
-            else "Use ALTER TABLE ... ALTER COLUMN ... DROP EXPRESSION instead.",
-        )
+    if column.identity or column.generated:
+        kind, clause = ("an identity", "IDENTITY") if column.identity else ("a generated", "EXPRESSION")
+        hint = None if action.kind == "set default" else f"Use ALTER TABLE ... ALTER COLUMN ... DROP {clause} instead."
+        raise SqlError("42601", f'column "{column.name}" of relation "{relation.name}" is {kind} column', hint=hint)
     text: str | None = None
     if action.expression is not None:
         bound = expressions.bind_default(environment, action.expression, column)
@@ -190,9 +180,7 @@ def _drop_expression(environment: DdlEnvironment, oid: int, action: Action) -> N
     column = names.require_column(table, action.name or "")
     if not column.generated:
         message = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
-        if not action.if_exists:
-            raise SqlError("55000", message)
-        environment.context.notice("00000", f"{message}, skipping")
+        report_missing(environment, "55000", message, skips=action.if_exists)
         return
     environment.draft.put(with_column(table, msgspec.structs.replace(column, generated=False, default=None)))
 
@@ -221,9 +209,7 @@ def _identity_column(environment: DdlEnvironment, oid: int, action: Action) -> t
     if column.identity:
         return table, column
     message = f'column "{column.name}" of relation "{table.name}" is not an identity column'
-    if not action.if_exists:
-        raise SqlError("55000", message)
-    environment.context.notice("00000", f"{message}, skipping")
+    report_missing(environment, "55000", message, skips=action.if_exists)
     return table, None
 
 
@@ -254,9 +240,7 @@ def _drop_identity(environment: DdlEnvironment, oid: int, action: Action) -> Non
     if column is None:
         return
     environment.draft.put(with_column(table, msgspec.structs.replace(column, identity="", sequence=0)))
-    removal = Removal(environment, cascade=False)
-    removal.add(DropTarget("relation", column.sequence))
-    removal.run()
+    Removal(environment, cascade=False).run(DropTarget("relation", column.sequence))
 
 
 # ── NOT NULL ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -351,9 +335,9 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         texts.append(bound.text)
     after = source
     for column, changed in changes:
-        after = with_column(after, changed)
-        if _same_storage(column, changed):
-            after = msgspec.structs.replace(after, columns=_with_missing(after, column))
+        # If the table is not rewritten, rows that predate the column must still read as its `missing` value.
+        missing = column.missing if _same_storage(column, changed) else changed.missing
+        after = with_column(after, msgspec.structs.replace(changed, missing=missing))
     references: dict[int, tuple[int, Constraint]] = {}
     with environment.context.overridden(_STORED_SETTINGS):
         for index in draft.catalog.indexes_of(source):
@@ -428,6 +412,11 @@ def _with_type(
 def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Column) -> None:
     """Raise 0A000 if a generated column, view, policy or publication depends on the column's type."""
     draft, oid = environment.draft, table.oid
+
+    def refusal(how: str, user: str) -> SqlError:
+        detail = f'{user} depends on column "{column.name}"'
+        return SqlError("0A000", f"cannot alter type of a column used {how}", detail=detail)
+
     for other in table.columns:
         if other.generated and not other.dropped and other.number != column.number:
             used = expressions.columns_of_text(environment, other.default or "", table)
@@ -439,53 +428,22 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                 )
     for view in draft.catalog.objects.values():
         if isinstance(view, AnyView) and (oid, column.number) in view.column_uses:
-            raise SqlError(
-                "0A000",
-                "cannot alter type of a column used by a view or rule",
-                detail=f'rule _RETURN on {view.kind_name} {view.name} depends on column "{column.name}"',
-            )
+            raise refusal("by a view or rule", f"rule _RETURN on {view.kind_name} {view.name}")
     for routine in draft.catalog.all_members(Routine):
         if (oid, column.number) in routine.column_uses:
-            raise SqlError(
-                "0A000",
-                "cannot alter type of a column used by a function or procedure",
-                detail=f'{describe_relation(environment, routine)} depends on column "{column.name}"',
-            )
+            raise refusal("by a function or procedure", describe_relation(environment, routine))
     for reader in draft.catalog.objects.values():
         for policy in reader.policies if isinstance(reader, Table) else ():
             if (oid, column.number) in policy.column_uses:
-                raise SqlError(
-                    "0A000",
-                    "cannot alter type of a column used in a policy definition",
-                    detail=f'policy {policy.name} on table {reader.name} depends on column "{column.name}"',
-                )
+                raise refusal("in a policy definition", f"policy {policy.name} on table {reader.name}")
     for trigger in table.triggers:
         if column.number in trigger.columns_used:
-            raise SqlError(
-                "0A000",
-                "cannot alter type of a column used in a trigger definition",
-                detail=f'trigger {trigger.name} on table {table.name} depends on column "{column.name}"',
-            )
+            raise refusal("in a trigger definition", f"trigger {trigger.name} on table {table.name}")
     for publication in draft.catalog.publications:
         for entry in publication.tables:
             if entry.table == oid and column.number in needed_columns(draft.catalog, entry):
                 described = f"{describe_relation(environment, table)} in publication {publication.name}"
-                raise SqlError(
-                    "0A000",
-                    "cannot alter type of a column used by a publication WHERE clause",
-                    detail=f'publication of {described} depends on column "{column.name}"',
-                )
-
-
-def _with_missing(table: Table, before: Column) -> tuple[Column, ...]:
-    """Return the table's columns with the `missing` value of `before` restored.
-
-    When the table is not rewritten, rows that predate the column must still read as that value.
-    """
-    return tuple(
-        msgspec.structs.replace(column, missing=before.missing) if column.number == before.number else column
-        for column in table.columns
-    )
+                raise refusal("by a publication WHERE clause", f"publication of {described}")
 
 
 def _same_storage(before: Column, after: Column) -> bool:

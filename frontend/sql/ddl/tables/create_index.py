@@ -46,9 +46,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     for each in [found] if node.only else subtree(environment.draft.catalog, found):
         environment.context.principal.require_schema(names.schema_of(environment, each), "C")
     if node.name is not None and environment.draft.catalog.relation(schema.oid, node.name) is not None:
-        if not node.if_not_exists:
-            raise names.duplicate_relation(node.name)
-        environment.context.notice("42P07", f'relation "{node.name}" already exists, skipping')
+        names.report_duplicate(environment, "42P07", f'relation "{node.name}" already exists', skips=node.if_not_exists)
         return "CREATE INDEX"
     # A job starts after COMMIT, which a rollback-only session never reaches.
     is_job = (node.concurrently or node.asynchronous) and not (

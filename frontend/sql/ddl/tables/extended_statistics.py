@@ -41,9 +41,9 @@ def create_statistics(environment: DdlEnvironment, node: CreateStatistics) -> st
     if node.names:
         schema = names.creation_schema(environment, names.relation_name(node.names), "permanent")
         if environment.draft.catalog.members(ExtendedStatistics, schema.oid, node.names[-1]):
-            if not node.if_not_exists:
-                raise SqlError("42710", f'statistics object "{node.names[-1]}" already exists')
-            environment.context.notice("42710", f'statistics object "{node.names[-1]}" already exists, skipping')
+            names.report_duplicate(
+                environment, "42710", f'statistics object "{node.names[-1]}" already exists', skips=node.if_not_exists
+            )
             return "CREATE STATISTICS"
     environment.context.principal.require_schema(schema, "C")
     parts = _parts(environment, table, node.expressions)

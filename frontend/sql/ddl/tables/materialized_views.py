@@ -41,9 +41,9 @@ def create_materialized_view(environment: DdlEnvironment, node: ast.CreateMateri
     schema = names.creation_schema(environment, node.relation)
     draft = environment.draft
     if draft.catalog.relation(schema.oid, node.relation.name) is not None:
-        if not node.if_not_exists:
-            raise names.duplicate_relation(node.relation.name)
-        environment.context.notice("42P07", f'relation "{node.relation.name}" already exists, skipping')
+        names.report_duplicate(
+            environment, "42P07", f'relation "{node.relation.name}" already exists', skips=node.if_not_exists
+        )
         return "CREATE MATERIALIZED VIEW"
     columns = query_columns(environment, node.columns, query.columns)
     owner = names.current_role_oid(environment)

@@ -106,12 +106,7 @@ class _Relations(RecordKind[Relation]):
 
 def _find(environment: DdlEnvironment, name: ast.RelationName | None, if_exists: bool) -> Relation | None:
     assert name is not None
-    found = names.find_relation(environment, name)
-    if found is None:
-        if not if_exists:
-            raise names.missing_relation(environment, name)
-        environment.context.notice("00000", f'relation "{name.name}" does not exist, skipping')
-    return found
+    return names.relation_to_alter(environment, name, if_exists=if_exists)
 
 
 def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> None:

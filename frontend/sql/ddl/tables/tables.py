@@ -53,9 +53,9 @@ def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
     if node.on_commit is not None and not is_temporary(schema.oid):
         raise SqlError("42P16", "ON COMMIT can only be used on temporary tables")
     if environment.draft.catalog.relation(schema.oid, node.relation.name) is not None:
-        if not node.if_not_exists:
-            raise names.duplicate_relation(node.relation.name)
-        environment.context.notice("42P07", f'relation "{node.relation.name}" already exists, skipping')
+        names.report_duplicate(
+            environment, "42P07", f'relation "{node.relation.name}" already exists', skips=node.if_not_exists
+        )
         return "CREATE TABLE" if node.query is None else "CREATE TABLE AS"
     names.require_no_type(environment, schema.oid, node.relation.name)
     draft = environment.draft

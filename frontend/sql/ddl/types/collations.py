@@ -38,9 +38,7 @@ def create_collation(environment: DdlEnvironment, node: ast.CreateCollation) -> 
     locale = _defined_locale(environment, node.options)
     if draft.catalog.members(Collation, schema.oid, name.name):
         message = f'collation "{name.name}"{"" if locale.icu else _ENCODING} already exists'
-        if not node.if_not_exists:
-            raise SqlError("42710", message)
-        environment.context.notice("42710", f"{message}, skipping")
+        names.report_duplicate(environment, "42710", message, skips=node.if_not_exists)
         return "CREATE COLLATION"
     owner = names.current_role_oid(environment)
     draft.put(Collation(oid=draft.new_oid(), name=name.name, schema=schema.oid, owner=owner, locale=locale))

@@ -123,18 +123,14 @@ def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.Att
         message = f'column "{action.name}" of relation "{record.name}" does not exist'
         if action.kind == "rename":
             raise SqlError("42703", f'column "{action.name}" does not exist')
-        if not action.if_exists:
-            raise SqlError("42703", message)
-        environment.context.notice("00000", f"{message}, skipping")
+        names.report_missing(environment, "42703", message, skips=action.if_exists)
         return None
     if action.kind == "rename":
         if any(item.name == action.new_name and not item.dropped for item in attributes):
             raise SqlError("42701", f'column "{action.new_name}" of relation "{record.name}" already exists')
         attributes[place] = msgspec.structs.replace(attributes[place], name=action.new_name)
     elif action.kind == "drop":
-        removal = Removal(environment, cascade=action.cascade)
-        removal.add(DropTarget("attribute", record.oid, place + 1))
-        removal.run()
+        Removal(environment, cascade=action.cascade).run(DropTarget("attribute", record.oid, place + 1))
         return None
     else:
         assert action.definition is not None
@@ -150,14 +146,13 @@ def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.Att
 def _require_unused(environment: DdlEnvironment, record: CompositeType) -> None:
     """Raise 0A000 if a column or a stored literal has values of the type, directly or nested in another type."""
     catalog = environment.draft.catalog
-    for table in catalog.objects.values():
-        if isinstance(table, Table):
-            for column in table.columns:
-                if not column.dropped and record.oid in _types_in(catalog, [column.type]):
-                    raise SqlError(
-                        "0A000",
-                        f'cannot alter type "{record.name}" because column "{table.name}.{column.name}" uses it',
-                    )
+    for table in catalog.all_of(Table):
+        for column in table.columns:
+            if not column.dropped and record.oid in _types_in(catalog, [column.type]):
+                raise SqlError(
+                    "0A000",
+                    f'cannot alter type "{record.name}" because column "{table.name}.{column.name}" uses it',
+                )
     for item in catalog.objects.values():
         for each in [each for definition in definitions_of(item) for each in references_of(definition.stored)]:
             if isinstance(each, ValueReference) and record.oid in _types_in(catalog, [each.type]):

@@ -186,9 +186,7 @@ def _alter_constraint(environment: DdlEnvironment, domain: Domain, node: ast.Alt
     found = next((constraint for constraint in domain.constraints if constraint.name == name), None)
     if found is None:
         message = f'constraint "{name}" of domain "{domain.name}" does not exist'
-        if not node.if_exists:
-            raise SqlError("42704", message)
-        environment.context.notice("00000", f"{message}, skipping")
+        names.report_missing(environment, "42704", message, skips=node.if_exists)
         return
     others = [constraint for constraint in domain.constraints if constraint is not found]
     if node.action == "rename constraint":

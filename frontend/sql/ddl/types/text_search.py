@@ -172,9 +172,9 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
         elif node.action == "add" and kind in mappings:
             raise SqlError("23505", f'mapping for token type "{alias}" already exists')
         elif node.action == "drop" and kind not in mappings:
-            if not node.if_exists:
-                raise SqlError("42704", f'mapping for token type "{alias}" does not exist')
-            context.notice("00000", f'mapping for token type "{alias}" does not exist, skipping')
+            names.report_missing(
+                environment, "42704", f'mapping for token type "{alias}" does not exist', skips=node.if_exists
+            )
         else:
             mappings[kind] = given
     _require_no_build(environment, item)

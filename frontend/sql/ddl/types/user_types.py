@@ -165,9 +165,9 @@ def alter_enum(environment: DdlEnvironment, node: ast.AlterEnum) -> str:
     if node.renamed is not None and node.renamed not in known:
         raise _no_label(node.renamed)
     if node.label in known:
-        if not node.if_not_exists:
-            raise SqlError("42710", f'enum label "{node.label}" already exists')
-        environment.context.notice("42710", f'enum label "{node.label}" already exists, skipping')
+        names.report_duplicate(
+            environment, "42710", f'enum label "{node.label}" already exists', skips=node.if_not_exists
+        )
         return "ALTER TYPE"
     if node.renamed is None:
         environment.draft.put(_with_label(environment, record, node))

@@ -44,7 +44,7 @@ from frontend.types.registry import sort_key
 @aggregate("count()", skips_null=False, inline=("0", "{s} += 1", "{s}"))
 @aggregate("count(any)", inline=("0", "{s} += 1", "{s}"))
 class Count:
-    """count(expression): the number of rows in which the expression is not NULL."""
+    """count and regr_count: the number of rows in which no argument is NULL."""
 
     def __init__(self) -> None:
         self.count = 0

@@ -18,10 +18,12 @@ from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import text_cache
+from frontend.sql.functions.dates.datetime_fields import iso_week
 from frontend.sql.functions.numeric.number_formatting import ordinal_suffix
 from frontend.types.datetime import (
     FULL_DAY_NAMES,
     FULL_MONTH_NAMES,
+    JULIAN_DAY_OF_EPOCH,
     Interval,
     civil_from_days,
     context_zone,
@@ -30,9 +32,9 @@ from frontend.types.datetime import (
     is_infinite_timestamp,
     utc_to_local,
 )
+from frontend.types.interval import interval_fields
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 
-JULIAN_OF_EPOCH = 2451545  # 2000-01-01
 ROMAN_MONTHS = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
 _NAME_WIDTH = 9  # Length of the longest names: September, Wednesday.
 
@@ -113,14 +115,6 @@ def first_iso_day(year: int) -> int:
     return fourth - (day_of_week(fourth) + 6) % 7
 
 
-def iso_year_and_week(days: int) -> tuple[int, int]:
-    """Return (ISO year, ISO week number) for a date given as days since 2000-01-01."""
-    year = civil_from_days(days)[0] + 1
-    while days < first_iso_day(year):
-        year -= 1
-    return year, (days - first_iso_day(year)) // 7 + 1
-
-
 # ── writing ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -156,32 +150,22 @@ def _days(fields: Fields) -> int:
 
 def _year_of(fields: Fields, node: Node) -> int:
     if node.pattern.startswith("I"):
-        year = iso_year_and_week(_days(fields))[0]
+        year = iso_week(_days(fields))[0]
     else:
         year = fields.year
     return _shown_year(fields, year)
 
 
-def _calendar_only(fields: Fields) -> None:
-    if fields.is_interval:
-        raise SqlError(
-            "22007",
-            "invalid format specification for an interval value",
-            hint="Intervals are not tied to specific calendar dates.",
-        )
-
-
 def _half_day(fields: Fields, node: Node) -> str:
-    afternoon = fmod(fields.hour, 24) >= 12
-    text = ("P.M." if afternoon else "A.M.") if "." in node.key else ("PM" if afternoon else "AM")
-    return text if node.key.isupper() else text.lower()
+    return _abbreviation("P.M." if fmod(fields.hour, 24) >= 12 else "A.M.", node)
 
 
 def _era(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    before = fields.year <= 0
-    text = ("B.C." if before else "A.D.") if "." in node.key else ("BC" if before else "AD")
-    return text if node.key.isupper() else text.lower()
+    return _abbreviation("B.C." if fields.year <= 0 else "A.D.", node)
+
+
+def _abbreviation(text: str, node: Node) -> str:
+    return _cased(text if "." in node.key else text.replace(".", ""), node)
 
 
 def _hour12(fields: Fields, node: Node) -> str:
@@ -193,47 +177,6 @@ def _year_day(fields: Fields) -> int:
     if fields.is_interval:
         return (fields.year * 12 + fields.month) * 30 + fields.day
     return fields.days - days_from_civil(fields.year, 1, 1) + 1
-
-
-def _full_month(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return _name(FULL_MONTH_NAMES[fields.month - 1], node)
-
-
-def _short_month(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return _cased(FULL_MONTH_NAMES[fields.month - 1][:3], node)
-
-
-def _full_day(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return _name(FULL_DAY_NAMES[day_of_week(fields.days)], node)
-
-
-def _short_day(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return _cased(FULL_DAY_NAMES[day_of_week(fields.days)][:3], node)
-
-
-def _week_day(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return str(day_of_week(fields.days) + 1)
-
-
-def _iso_week_day(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return str(day_of_week(fields.days) or 7)
-
-
-def _iso_year_day(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    year, _ = iso_year_and_week(fields.days)
-    return _padded(fields.days - first_iso_day(year) + 1, 3, node)
-
-
-def _iso_week(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return _padded(iso_year_and_week(fields.days)[1], 2, node)
 
 
 def _quarter(fields: Fields, node: Node) -> str:
@@ -273,16 +216,10 @@ def _roman_month(fields: Fields, node: Node) -> str:
 
 
 def _julian(fields: Fields, node: Node) -> str:
-    return str(_days(fields) + JULIAN_OF_EPOCH)
-
-
-def _zone_name(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return fields.zone_name.lower() if node.key.islower() else fields.zone_name
+    return str(_days(fields) + JULIAN_DAY_OF_EPOCH)
 
 
 def _zone_offset(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
     offset = fields.zone_offset or 0
     hours, minutes = divmod(abs(offset) // 60, 60)
     sign = "-" if offset < 0 else "+"
@@ -291,39 +228,40 @@ def _zone_offset(fields: Fields, node: Node) -> str:
 
 
 def _zone_hours(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
     offset = fields.zone_offset or 0
     return f"{'-' if offset < 0 else '+'}{abs(offset) // 3600:02d}"
-
-
-def _zone_minutes(fields: Fields, node: Node) -> str:
-    _calendar_only(fields)
-    return f"{abs(fields.zone_offset or 0) % 3600 // 60:02d}"
 
 
 def _fraction(digits: int) -> Callable[[Fields, Node], str]:
     divisor = 10 ** (6 - digits)
 
-    def write(fields: Fields, node: Node) -> str:
-        return f"{int(fields.microsecond / divisor):0{digits + (fields.microsecond <= -divisor)}d}"
-
-    return write
+    return lambda fields, node: f"{int(fields.microsecond / divisor):0{digits + (fields.microsecond <= -divisor)}d}"
 
 
 def _year_digits(digits: int) -> Callable[[Fields, Node], str]:
-    modulus = 10**digits
+    return lambda fields, node: _padded(int(fmod(_year_of(fields, node), 10**digits)), digits, node)
 
-    def write(fields: Fields, node: Node) -> str:
-        year = _year_of(fields, node)
-        value = abs(year) % modulus * (-1 if year < 0 else 1)
-        return str(value) if node.fill_mode else f"{value:0{digits + (value < 0)}d}"
 
-    return write
-
+_CALENDAR_WRITERS: dict[str, Callable[[Fields, Node], str]] = {
+    **dict.fromkeys(("A.D.", "B.C.", "AD", "BC"), _era),
+    "MONTH": lambda fields, node: _name(FULL_MONTH_NAMES[fields.month - 1], node),
+    "MON": lambda fields, node: _cased(FULL_MONTH_NAMES[fields.month - 1][:3], node),
+    "DAY": lambda fields, node: _name(FULL_DAY_NAMES[day_of_week(fields.days)], node),
+    "DY": lambda fields, node: _cased(FULL_DAY_NAMES[day_of_week(fields.days)][:3], node),
+    "D": lambda fields, node: str(day_of_week(fields.days) + 1),
+    "ID": lambda fields, node: str(day_of_week(fields.days) or 7),
+    "IDDD": lambda fields, node: _padded(fields.days - first_iso_day(iso_week(fields.days)[0]) + 1, 3, node),
+    "IW": lambda fields, node: _padded(iso_week(fields.days)[1], 2, node),
+    "TZ": lambda fields, node: fields.zone_name.lower() if node.key.islower() else fields.zone_name,
+    "TZH": _zone_hours,
+    "TZM": lambda fields, node: f"{abs(fields.zone_offset or 0) % 3600 // 60:02d}",
+    "OF": _zone_offset,
+}
+"""The patterns that cannot be applied to an interval."""
 
 _WRITERS: dict[str, Callable[[Fields, Node], str]] = {
     "A.M.": _half_day, "P.M.": _half_day, "AM": _half_day, "PM": _half_day,
-    "A.D.": _era, "B.C.": _era, "AD": _era, "BC": _era,
+    **_CALENDAR_WRITERS,
     "HH": _hour12, "HH12": _hour12,
     "HH24": lambda fields, node: _padded(fields.hour, 2, node),
     "MI": lambda fields, node: _padded(fields.minute, 2, node),
@@ -332,40 +270,20 @@ _WRITERS: dict[str, Callable[[Fields, Node], str]] = {
     "SSSSS": lambda fields, node: str(fields.hour * 3600 + fields.minute * 60 + fields.second),
     "MS": _fraction(3), "US": _fraction(6), "FF1": _fraction(1), "FF2": _fraction(2), "FF3": _fraction(3),
     "FF4": _fraction(4), "FF5": _fraction(5), "FF6": _fraction(6),
-    "TZ": _zone_name, "TZH": _zone_hours, "TZM": _zone_minutes, "OF": _zone_offset,
-    "MONTH": _full_month, "MON": _short_month, "MM": lambda fields, node: _padded(fields.month, 2, node),
-    "DAY": _full_day, "DY": _short_day, "DDD": lambda fields, node: _padded(_year_day(fields), 3, node),
-    "IDDD": _iso_year_day, "DD": lambda fields, node: str(fields.day) if node.fill_mode else f"{fields.day:02d}",
-    "D": _week_day, "ID": _iso_week_day,
-    "WW": lambda fields, node: _padded(int((_year_day(fields) - 1) / 7) + 1, 2, node), "IW": _iso_week,
+    "MM": lambda fields, node: _padded(fields.month, 2, node),
+    "DDD": lambda fields, node: _padded(_year_day(fields), 3, node),
+    "DD": lambda fields, node: str(fields.day) if node.fill_mode else f"{fields.day:02d}",
+    "WW": lambda fields, node: _padded(int((_year_day(fields) - 1) / 7) + 1, 2, node),
     "W": lambda fields, node: str(int((fields.day - 1) / 7) + 1), "Q": _quarter, "CC": _century,
     "Y,YYY": _year_with_comma, "YYYY": lambda fields, node: _padded(_year_of(fields, node), 4, node),
     "IYYY": _iso_year, "YYY": _year_digits(3), "IYY": _year_digits(3),
     "YY": _year_digits(2), "IY": _year_digits(2), "Y": _year_digits(1), "I": _year_digits(1),
     "RM": _roman_month, "J": _julian, "FX": lambda fields, node: "",
 }  # fmt: skip
-_WITHOUT_ORDINAL = frozenset(
-    {
-        "A.M.",
-        "P.M.",
-        "AM",
-        "PM",
-        "A.D.",
-        "B.C.",
-        "AD",
-        "BC",
-        "TZ",
-        "TZH",
-        "TZM",
-        "OF",
-        "MONTH",
-        "MON",
-        "DAY",
-        "DY",
-        "RM",
-        "FX",
-    }
+NOT_DIGITS = frozenset(
+    {"A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "DAY", "DY", "FX", "MONTH", "MON", "OF", "P.M.", "PM", "RM", "TZ", "TZH"}
 )
+_WITHOUT_ORDINAL = NOT_DIGITS | {"TZM"}
 
 
 def write_fields(fields: Fields, template: str) -> str:
@@ -375,6 +293,9 @@ def write_fields(fields: Fields, template: str) -> str:
         if not node.key:
             result.append(node.literal)
             continue
+        if fields.is_interval and node.pattern in _CALENDAR_WRITERS:
+            hint = "Intervals are not tied to specific calendar dates."
+            raise SqlError("22007", "invalid format specification for an interval value", hint=hint)
         text = _WRITERS[node.pattern](fields, node)
         if node.suffix in ("TH", "th") and node.pattern not in _WITHOUT_ORDINAL and text:
             suffix = ordinal_suffix(text)
@@ -409,20 +330,6 @@ def timestamptz_to_char(context: Context, value: int, template: str) -> str | No
     return write_fields(fields, template)
 
 
-def _split(value: int, unit: int) -> tuple[int, int]:
-    """Return (quotient, remainder) of a division that truncates toward zero."""
-    quotient = abs(value) // unit
-    return (quotient, value - quotient * unit) if value >= 0 else (-quotient, value + quotient * unit)
-
-
 @scalar("to_char(interval,text)")
 def interval_to_char(value: Interval, template: str) -> str | None:
-    if not template:
-        return None
-    years, months = _split(value.months, 12)
-    seconds, microseconds = _split(value.microseconds, MICROSECONDS_PER_SECOND)
-    minutes, second = _split(seconds, 60)
-    hour, minute = _split(minutes, 60)
-    return write_fields(
-        Fields(years, months, value.days, hour, minute, second, microseconds, 0, is_interval=True), template
-    )
+    return write_fields(Fields(*interval_fields(value), 0, is_interval=True), template) if template else None

@@ -18,7 +18,7 @@ from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.dates.date_formatting import (
-    JULIAN_OF_EPOCH,
+    NOT_DIGITS,
     ROMAN_MONTHS,
     Node,
     first_iso_day,
@@ -28,15 +28,17 @@ from frontend.types import oids
 from frontend.types.datetime import (
     FULL_DAY_NAMES,
     FULL_MONTH_NAMES,
+    JULIAN_DAY_OF_EPOCH,
+    check_date,
     check_timestamp,
     civil_from_days,
     context_zone,
-    date_out_of_range,
     days_from_civil,
     days_in_month,
     local_to_utc,
 )
 from frontend.types.integers import atoi, saturating_int
+from frontend.types.interface import skip_space
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 
 _SPACE = " \t\n\r\v\f"
@@ -48,9 +50,6 @@ _ISO = frozenset({"IDDD", "ID", "IW", "IYYY", "IYY", "IY", "I"})
 _FIELD_OF = {
     "HH24": "hour", "MI": "minute", "SS": "second", "MM": "month", "DD": "day", "IW": "week", "WW": "week",
 }  # fmt: skip
-_NOT_DIGITS = frozenset(
-    {"A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "DAY", "DY", "FX", "MONTH", "MON", "OF", "P.M.", "PM", "RM", "TZ", "TZH"}
-)
 
 
 @dataclass(slots=True)
@@ -103,9 +102,7 @@ class _Reader:
         return self.text[self.at : self.at + 1]
 
     def skip_space(self) -> int:
-        start = self.at
-        while self.at < len(self.text) and self.text[self.at] in _SPACE:
-            self.at += 1
+        start, self.at = self.at, skip_space(self.text, self.at)
         return self.at - start
 
     def read(self) -> ParsedFields:
@@ -121,7 +118,7 @@ class _Reader:
             if node.pattern == "FX":
                 continue
             self._field(place, node)
-            if node.suffix in ("TH", "th") and node.pattern not in _NOT_DIGITS:
+            if node.suffix in ("TH", "th") and node.pattern not in NOT_DIGITS:
                 self.at += 2
             if not self.fixed:
                 self.skipped = self.skip_space()
@@ -159,7 +156,7 @@ class _Reader:
         if node.suffix in ("TH", "th") or place + 1 == len(self.nodes):
             return True
         following = self.nodes[place + 1]
-        return following.pattern in _NOT_DIGITS if following.key else not following.literal.isdigit()
+        return following.pattern in NOT_DIGITS if following.key else not following.literal.isdigit()
 
     def integer(self, place: int, width: int) -> tuple[int, int]:
         """Read an integer field and return (value, number of characters consumed)."""
@@ -261,12 +258,10 @@ class _Reader:
             case "ID":
                 day = self.integer(place, 1)[0] + 1  # ID counts from Monday = 1, "weekday" from Sunday = 1.
                 self.set("weekday", 1 if day > 7 else day, node)
-            case "W":
-                self.set("W", self.integer(place, 1)[0], node)
+            case "W" | "J":
+                self.set(node.pattern, self.integer(place, 1)[0], node)
             case "Q":
                 self.integer(place, 1)  # read and ignored, as in PostgreSQL
-            case "J":
-                self.set("J", self.integer(place, 1)[0], node)
             case _:
                 self._year(place, node)
 
@@ -321,7 +316,7 @@ class _ExactReader(_Reader):
                 self.at += 1
             elif node.pattern != "FX":
                 self._field(place, node)
-                self.at += 2 * (node.suffix in ("TH", "th") and node.pattern not in _NOT_DIGITS)
+                self.at += 2 * (node.suffix in ("TH", "th") and node.pattern not in NOT_DIGITS)
         if self.text[self.at :].strip(_SPACE):
             raise SqlError("22007", "trailing characters remain in input string after datetime format")
         return self.found
@@ -372,7 +367,7 @@ def _date_of(found: ParsedFields, text: str) -> int:
     year, month, day = _year_of(found), found.get("month") or 1, found.get("day") or 1
     year_day = found.get("yearday")
     if found.get("J"):
-        year, month, day = civil_from_days(found.get("J") - JULIAN_OF_EPOCH)
+        year, month, day = civil_from_days(found.get("J") - JULIAN_DAY_OF_EPOCH)
     week = found.get("week")
     if week:
         if found.iso:
@@ -421,9 +416,6 @@ def _parse(text: str, template: str, reader: type[_Reader] = _Reader) -> tuple[i
     return days, ((hour * 60 + minute) * 60 + second) * MICROSECONDS_PER_SECOND + fraction, offset
 
 
-_DATE_MIN, _DATE_END = -2_451_545, 2_145_031_949
-
-
 def parse_exactly(text: str, template: str) -> tuple[int, Any, int]:
     """Parse a date or time for jsonpath's .datetime(), whose type depends on the fields of the template.
 
@@ -439,9 +431,7 @@ def parse_exactly(text: str, template: str) -> tuple[int, Any, int]:
     if not times and (offset is not None or not fields):
         raise SqlError("22007", f"datetime format is {'zoned but' if fields else 'not dated and'} not timed")
     if not times:
-        if not _DATE_MIN <= days < _DATE_END:
-            raise date_out_of_range()
-        return oids.DATE, days, 0
+        return oids.DATE, check_date(days), 0
     if fields == times:
         return (oids.TIME, microseconds, 0) if offset is None else (oids.TIMETZ, (microseconds, -offset), offset)
     value = days * MICROSECONDS_PER_DAY + microseconds - (offset or 0) * MICROSECONDS_PER_SECOND
@@ -450,10 +440,7 @@ def parse_exactly(text: str, template: str) -> tuple[int, Any, int]:
 
 @scalar("to_date(text,text)")
 def to_date(text: str, template: str) -> int:
-    days, _, _ = _parse(text, template)
-    if not _DATE_MIN <= days < _DATE_END:
-        raise date_out_of_range()
-    return days
+    return check_date(_parse(text, template)[0])
 
 
 @scalar("to_timestamp(text,text)", context=True)

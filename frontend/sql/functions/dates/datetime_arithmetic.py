@@ -17,19 +17,17 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.numeric.numbers import division_by_zero, truncated_quotient
 from frontend.types.datetime import (
-    DATE_END,
     DATE_INFINITY,
-    DATE_MIN,
     DATE_NEGATIVE_INFINITY,
     DAY_NAMES,
     MONTH_NAMES,
     TIMESTAMP_INFINITY,
     TIMESTAMP_NEGATIVE_INFINITY,
     Interval,
+    check_date,
     check_timestamp,
     civil_from_days,
     context_zone,
-    date_out_of_range,
     day_of_week,
     days_from_civil,
     days_in_month,
@@ -220,24 +218,18 @@ def date_plus_timetz(date: int, time: tuple[int, int]) -> int:
 # dates
 
 
-def _check_date(value: int) -> int:
-    if DATE_MIN <= value < DATE_END:
-        return value
-    raise date_out_of_range()
-
-
 def _is_infinite_date(value: int) -> bool:
     return value in (DATE_INFINITY, DATE_NEGATIVE_INFINITY)
 
 
 @scalar("date_pli(date,int4)", commuted="integer_pl_date(int4,date)")
 def date_plus_days(date: int, days: int) -> int:
-    return date if _is_infinite_date(date) else _check_date(date + days)
+    return date if _is_infinite_date(date) else check_date(date + days)
 
 
 @scalar("date_mii(date,int4)")
 def date_minus_days(date: int, days: int) -> int:
-    return date if _is_infinite_date(date) else _check_date(date - days)
+    return date if _is_infinite_date(date) else check_date(date - days)
 
 
 @scalar("date_mi(date,date)")

@@ -14,6 +14,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
+from functools import partial
 from math import inf, isinf, isnan
 
 from frontend.builtin.registry import scalar
@@ -171,12 +172,9 @@ class _Writer:
         self.is_cut = False  # Set when the digits run out, where PostgreSQL's output ends.
         self.out: list[str] = []
         self.brackets = template.brackets and (negative or not template.fill_mode)
-        if template.plus or template.minus:
-            self.sign_written = template.minus
-        else:
-            self.sign_written = not negative and template.fill_mode and not template.sign_anchor
-        if template.plus and not template.minus:
-            self.sign_written = False
+        self.sign_written = template.minus or (
+            template.fill_mode and not (negative or template.plus or template.sign_anchor)
+        )
         self.last_relevant = self._last_relevant()
         self.place_count = template.before + template.after - 1
         if not self.sign_written and blank_places == 0:
@@ -333,9 +331,7 @@ def _write_digits(template: Template, negative: bool, digits: str) -> str:
     whole = digits.partition(".")[0]
     places = template.before + template.shift
     if len(whole) > places:
-        digits = "#" * places + ("." + "#" * template.after if template.has_point and template.after else "")
-        if template.has_point and not template.after:
-            digits += "."
+        digits = "#" * places + ("." + "#" * template.after if template.has_point else "")
         whole = "#" * places
     widened = template
     if template.shift:
@@ -395,21 +391,16 @@ def _write_special(template: Template, word: str, negative: bool) -> str:
     return _Writer(template, negative, word, places - len(word)).write()
 
 
-@scalar("to_char(numeric,text)")
-def numeric_to_char(value: Decimal, text: str) -> str | None:
-    return _format_decimal(value, parse_template(text)) if text else ""
+@scalar("to_char(numeric,text)", "to_char(int8,text)")
+def numeric_to_char(value: Decimal | int, text: str) -> str | None:
+    return _format_decimal(Decimal(value), parse_template(text)) if text else ""
 
 
 @scalar("to_char(int4,text)")
 def integer_to_char(value: int, text: str) -> str | None:
     if text and parse_template(text).scientific:  # Goes through double precision, whose rounding affects the output.
         return _format_float(float(value), text, 15)
-    return bigint_to_char(value, text)
-
-
-@scalar("to_char(int8,text)")
-def bigint_to_char(value: int, text: str) -> str | None:
-    return _format_decimal(Decimal(value), parse_template(text)) if text else ""
+    return numeric_to_char(value, text)
 
 
 def _format_float(value: float, text: str, digits_max: int) -> str:
@@ -435,14 +426,8 @@ def _format_float(value: float, text: str, digits_max: int) -> str:
     return _write_digits(template, f"{value:.{decimals}f}"[0] == "-", shown)
 
 
-@scalar("to_char(float8,text)")
-def double_to_char(value: float, text: str) -> str:
-    return _format_float(value, text, 15)
-
-
-@scalar("to_char(float4,text)")
-def real_to_char(value: float, text: str) -> str:
-    return _format_float(value, text, 6)
+scalar("to_char(float8,text)")(partial(_format_float, digits_max=15))
+scalar("to_char(float4,text)")(partial(_format_float, digits_max=6))
 
 
 # ── reading ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -514,30 +499,16 @@ class _Reader:
                 break
             if key and key in "90.D":
                 self.place(key)
+                self.at += 1
             elif key and key in ",G":
-                if self.peek() != "," or (self.template.fill_mode and not self.whole):
-                    continue
-            elif key == "L":
-                self.skip_other(1)
-                continue
-            elif key in ("TH", "th"):
-                if self.template.roman or self.template.has_point:
-                    continue
+                self.at += self.peek() == "," and not (self.template.fill_mode and not self.whole)
+            elif key in ("TH", "th") and not self.template.has_point:
                 self.skip_other(2)
-                continue
-            elif key in ("MI", "PL", "SG"):
-                wanted = {"MI": "-", "PL": "+", "SG": "+-"}[key]
-                if self.peek() in wanted:
-                    self.sign = self.peek()
-                else:
-                    self.skip_other(1)
-                    continue
-            elif key == "":
+            elif self.peek() in {"MI": "-", "PL": "+", "SG": "+-"}.get(key, ""):
+                self.sign = self.peek()
+                self.at += 1
+            elif key in ("", "L", "MI", "PL", "SG"):
                 self.skip_other(1)
-                continue
-            else:
-                continue
-            self.at += 1
         sign = "-" if self.sign == "-" else ""
         return f"{sign}{self.whole}{'.' + self.decimals if self.in_decimals else ''}"
 

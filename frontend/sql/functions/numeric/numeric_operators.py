@@ -12,7 +12,7 @@ import decimal
 import math
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decimal
 
-from frontend.builtin.registry import scalar
+from frontend.builtin.registry import scalar, unchanged
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import call_costly
 from frontend.sql.functions.numeric.numbers import division_by_zero, int4_checked
@@ -149,9 +149,7 @@ def numeric_negate(value: Decimal) -> Decimal:
     return value.copy_negate() if value and not value.is_nan() else value
 
 
-@scalar("numeric_uplus(numeric)", inline="{0}")
-def numeric_plus(value: Decimal) -> Decimal:
-    return value
+scalar("numeric_uplus(numeric)", inline="{0}")(unchanged)
 
 
 @scalar("numeric_abs(numeric)", "abs(numeric)", inline="{0}.copy_abs()")

@@ -1,4 +1,4 @@
-"""Bit string functions and operators (PostgreSQL manual, 9.6). Comparisons are in `comparison_operators`."""
+"""Bit string functions and operators (PostgreSQL manual, 9.6). See also `comparison_operators` and `strings`."""
 
 from __future__ import annotations
 

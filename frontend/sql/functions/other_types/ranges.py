@@ -8,12 +8,12 @@ function therefore handles all four combinations of range and multirange operand
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
 from frontend.builtin.procs import type_name
-from frontend.builtin.registry import aggregate, scalar, set_returning
+from frontend.builtin.registry import aggregate, scalar, set_returning, unchanged
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import check_element_count
 from frontend.sql.functions.numeric.numeric_operators import numeric_subtract
@@ -257,9 +257,7 @@ scalar("multirange_minus(anymultirange,anymultirange)", typed=True)(_typed(Range
 scalar("multirange_intersect(anymultirange,anymultirange)", typed=True)(_typed(RangeType.intersect_all))
 
 
-@set_returning("unnest(anymultirange)")
-def unnest(value: Multirange) -> Iterable[Range]:
-    return value
+set_returning("unnest(anymultirange)")(unchanged)
 
 
 # ── aggregates ──────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -112,5 +112,10 @@ def pg_control_checkpoint(context: Context) -> Iterator[tuple[Any, ...]]:
 def emit_message(
     context: Context, is_transactional: bool, prefix: str, content: str | bytes, flush: bool = False
 ) -> Generator[float, None, int]:
+    """Emit a logical decoding message and return its LSN.
+
+    `flush` is ignored: a message is always durable once the function returns or, if it is transactional, once the
+    transaction commits.
+    """
     data = content.encode() if isinstance(content, str) else content
     return context.system.emit_message(is_transactional, prefix, data)

@@ -1,6 +1,6 @@
 """Functions on bytea (PostgreSQL manual, 9.5), digests, and conversions between text and bytes.
 
-Functions that exist for both text and bytea share their slicing rules with `strings`.
+Functions that exist for both text and bytea are in `strings`.
 """
 
 from __future__ import annotations

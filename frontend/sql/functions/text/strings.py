@@ -126,7 +126,7 @@ def right(text: str, count: int) -> str:
 
 @scalar(*[f"overlay({kind},{kind},int4{count})" for kind in ("text", "bytea", "bit") for count in ("", ",int4")])
 def overlay(whole: AnyStr, replacement: AnyStr, start: int, count: int | None = None) -> AnyStr:
-    """Implement SQL's overlay for text and bytea: replace `count` units from the 1-based `start`."""
+    """Implement SQL's overlay for text, bytea and bit: replace `count` units from the 1-based `start`."""
     count = len(replacement) if count is None else count
     if start <= 0:
         raise SqlError("22011", "negative substring length not allowed")

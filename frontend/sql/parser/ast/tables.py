@@ -49,7 +49,7 @@ class ForeignKey(Node):
 
     relation: RelationName
     columns: list[str] = []
-    match: Literal["simple", "full", "partial"] = "simple"
+    match: Literal["simple", "full"] = "simple"
     on_update: ReferentialAction = "no action"
     on_delete: ReferentialAction = "no action"
     on_delete_columns: list[str] = []

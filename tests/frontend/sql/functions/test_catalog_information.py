@@ -58,7 +58,7 @@ def test_comments(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(VirtualRelation, "lookup", lookup)
     assert catalog_information.obj_description(context, 20001, "pg_class") == "the table"
-    assert catalog_information.obj_description_any(context, 20001) == "the table"
+    assert catalog_information.obj_description(context, 20001) == "the table"
     assert catalog_information.obj_description(context, 20001, "pg_proc") is None
     assert catalog_information.col_description(context, 20001, 1) == "the column"
     assert catalog_information.col_description(context, 20001, 2) is None
