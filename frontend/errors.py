@@ -18,7 +18,7 @@ class SqlError(BorealError):
     Args:
         sqlstate: The five-character code from Appendix A of the PostgreSQL manual.
         message: The primary message, in PostgreSQL's wording if PostgreSQL has the same error.
-        position: The 1-based character offset into the statement text, or None.
+        position: The 1-based character offset into the statement text. 0, which a generated node has, becomes None.
         context: Where the error occurred, such as `COPY accounts, line 3: "x"`.
         routine: The PostgreSQL function that raises the error, for drivers that check it instead of the message.
         severity: ERROR, or FATAL if the connection closes afterwards. Notices use WARNING, NOTICE, and so on.
@@ -59,7 +59,7 @@ class SqlError(BorealError):
         self.message = message
         self.detail = detail
         self.hint = hint
-        self.position = position
+        self.position = position or None
         self.schema = schema
         self.table = table
         self.column = column

@@ -148,7 +148,7 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         command, columns = "MERGE", ()
         plan = bind_merge(binding, statement)
     else:
-        raise unsupported(type(statement).__name__.upper(), position=statement.position or None)
+        raise unsupported(type(statement).__name__.upper(), position=statement.position)
     return logical.BoundStatement(
         plan=plan,
         columns=tuple([_described(column, binding) for column in columns]),

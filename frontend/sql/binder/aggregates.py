@@ -14,11 +14,12 @@ from typing import TypeVar
 
 from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
 from frontend.errors import SqlError
-from frontend.sql.binder.calls import bind_filter, level_of, require_distinct_support
+from frontend.sql.binder.calls import level_of
 from frontend.sql.binder.clauses import check_aggregate
 from frontend.sql.binder.coercion import coerce, common_type, to_common
 from frontend.sql.binder.collations import collator_for, grouping_key, inherit, input_collation, with_collation
-from frontend.sql.binder.operations import signature
+from frontend.sql.binder.expressions import bind_clause
+from frontend.sql.binder.operations import require_equality, signature
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.sorting import bind_sort_items, make_sort_key
 from frontend.sql.binder.statement import Query, reference
@@ -38,7 +39,8 @@ def bind_aggregate(
     """Bind an ordinary aggregate call and return a reference to its result column."""
     order_by = bind_sort_items(query, node.order_by)
     if node.distinct:
-        require_distinct_support(query, arguments)
+        for argument in arguments:
+            require_equality(query.binding, argument.type, argument.position)
         given = [_without_casts(argument) for argument in arguments]
         for place, key in enumerate(order_by):
             if key.expression in given:
@@ -48,7 +50,7 @@ def bind_aggregate(
                 raise SqlError(
                     "42P10",
                     "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
-                    position=key.expression.position or None,
+                    position=key.expression.position,
                 )
     is_compared = node.distinct or proc.name in ("min", "max")
     call = logical.AggregateCall(
@@ -59,7 +61,7 @@ def bind_aggregate(
         arguments=tuple(arguments),
         type=result,
         distinct=node.distinct,
-        filter=bind_filter(query, node),
+        filter=bind_clause(query, node.filter, "FILTER") if node.filter else None,
         order_by=order_by,
         star=node.star,
     )
@@ -97,7 +99,7 @@ def bind_ordered_set(
     """
     binding = query.binding
     facts = aggregate_by_oid(proc.oid)
-    position = node.position or None
+    position = node.position
     if node.distinct or node.order_by or node.variadic:
         raise SqlError("42601", "cannot use DISTINCT or ORDER BY with WITHIN GROUP", position=position)
     count = len(direct)
@@ -145,7 +147,7 @@ def bind_ordered_set(
         signature=with_collation(binding, signature(proc), sorted_values),
         arguments=tuple([key.expression for key in keys]),
         type=result,
-        filter=bind_filter(query, node),
+        filter=bind_clause(query, node.filter, "FILTER") if node.filter else None,
         order_by=keys,
         direct=tuple(direct_values),
         within_group=True,
@@ -164,7 +166,7 @@ def register_aggregate(query: Query, call: logical.AggregateCall, node: ast.Func
         level = query.binding.owners.get(item.id) if isinstance(item, logical.ColumnRef) else None
         if level is not None and owner.depth < level.depth <= query.depth:
             message = "outer-level aggregate cannot contain a lower-level variable in its direct arguments"
-            raise SqlError("42803", message, position=item.position or None)
+            raise SqlError("42803", message, position=item.position)
     _check_nesting(owner, inner)
     check_aggregate(owner, node.position)
     for existing, column in owner.aggregates:
@@ -184,10 +186,10 @@ def _check_nesting(owner: Query, inner: object) -> None:
             continue
         if item.id in computed:
             message = "aggregate function calls cannot be nested"
-            raise SqlError("42803", message, position=item.position or None)
+            raise SqlError("42803", message, position=item.position)
         if item.id in windowed:
             message = "aggregate function calls cannot contain window function calls"
-            raise SqlError("42803", message, position=item.position or None)
+            raise SqlError("42803", message, position=item.position)
 
 
 class Grouping:
@@ -285,11 +287,11 @@ class Grouping:
         name = "?" if source is None else f"{source.alias}.{source.column_name(attribute)}"
         if in_subquery:
             message = f'subquery uses ungrouped column "{name}" from outer query'
-            return SqlError("42803", message, position=expression.position or None)
+            return SqlError("42803", message, position=expression.position)
         return SqlError(
             "42803",
             f'column "{name}" must appear in the GROUP BY clause or be used in an aggregate function',
-            position=expression.position or None,
+            position=expression.position,
         )
 
     def _direct(self, call: logical.AggregateCall) -> tuple[logical.Expression, ...]:
@@ -317,7 +319,7 @@ class Grouping:
                     raise SqlError(
                         "42803",
                         "arguments to GROUPING must be grouping expressions of the associated query level",
-                        position=argument.position or position or None,
+                        position=argument.position or position,
                     )
                 places.append(self.keys.index(argument))
             result.append(tuple(places))

@@ -55,11 +55,7 @@ def bind_assignments(
             for written, value in pairs:
                 column = _column(table, written)
                 if column.number in values and not (written.steps and column.number in in_parts):
-                    raise SqlError(
-                        "42601",
-                        f'multiple assignments to same column "{column.name}"',
-                        position=None,
-                    )
+                    raise SqlError("42601", f'multiple assignments to same column "{column.name}"')
                 before = values.get(column.number)
                 if written.steps and before is None:  # This use needs no SELECT privilege.
                     before = next(each for each in row.columns if each.name == column.name).value(written.position)
@@ -74,7 +70,7 @@ def _column(table: Table, written: ast.InsertColumn) -> Column:
     for column in table.columns:
         if column.name == written.name and not column.dropped:
             return column
-    position = written.position or None
+    position = written.position
     if written.name in scopes.SYSTEM_COLUMNS:
         raise SqlError("0A000", f'cannot assign to system column "{written.name}"', position=position)
     raise SqlError("42703", f'column "{written.name}" of relation "{table.name}" does not exist', position=position)
@@ -86,16 +82,12 @@ def _split_multiple(
     """Split `(columns) = ROW(…)` or `(columns) = (SELECT …)` into one (column, value) pair per column."""
     value = node.value
     wanted = len(node.columns)
-    mismatch = SqlError("42601", "number of columns does not match number of values", position=value.position or None)
+    mismatch = SqlError("42601", "number of columns does not match number of values", position=value.position)
     if isinstance(value, ast.Row):
-        if ast.has_star(value):
-            bound = bind_elements(query, value.elements)
-            if len(bound) != wanted:
-                raise mismatch
-            return list(zip(node.columns, bound, strict=True))
-        if len(value.elements) != wanted:
+        elements = bind_elements(query, value.elements) if ast.has_star(value) else value.elements
+        if len(elements) != wanted:
             raise mismatch
-        return list(zip(node.columns, value.elements, strict=True))
+        return list(zip(node.columns, elements, strict=True))
     if isinstance(value, ast.SubqueryExpression) and value.kind == "scalar":
         from frontend.sql.binder.queries import bind_inner_query
 
@@ -134,7 +126,7 @@ def _split_multiple(
     raise SqlError(
         "0A000",
         "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression",
-        position=value.position or None,
+        position=value.position,
     )
 
 
@@ -157,7 +149,7 @@ def _value(
         )
     if is_default:
         if written.steps:
-            raise SqlError("0A000", "cannot set an array element to DEFAULT", position=written.position or None)
+            raise SqlError("0A000", "cannot set an array element to DEFAULT", position=written.position)
         return default_value(binding, msgspec.structs.replace(column, identity="") if in_view else column)
     value = bind(query, node) if isinstance(node, ast.Expression) else node
     if before is not None:
@@ -187,7 +179,7 @@ def _indexes(written: ast.InsertColumn) -> list[ast.Index]:
     """Return the subscripts of an assignment target, or an empty list if the target is a field."""
     indexes = [step for step in written.steps if isinstance(step, ast.Index)]
     if len(indexes) != len(written.steps) and len(written.steps) > 1:
-        raise unsupported("assignment to a part of a field of a composite column", position=written.position or None)
+        raise unsupported("assignment to a part of a field of a composite column", position=written.position)
     return indexes
 
 
@@ -205,7 +197,7 @@ def assign_part(
     """
     binding = query.binding
     types = binding.types
-    position = written.position or None
+    position = written.position
     indexes = _indexes(written)
     whole = before
     while isinstance(whole, logical.Cast) and whole.path.method == "domain":
@@ -262,14 +254,14 @@ def _assign_field(
                 f'cannot assign to field "{name}" of column "{column.name}" because its type {types.name(column.type)} '
                 "is not a composite type"
             ),
-            position=written.position or None,
+            position=written.position,
         )
     if all(field.name != name for field in fields):
         raise SqlError(
             "42703",
             f'cannot assign to field "{name}" of column "{column.name}" because there is no such column in data type '
             f"{types.name(column.type)}",
-            position=written.position or None,
+            position=written.position,
         )
     parts = [
         assign(binding, value, name, field.type, field.typmod)
@@ -293,7 +285,7 @@ def _assign_jsonb(
             "42804",
             f"subscripted assignment requires type jsonb but expression is of type {binding.types.name(value.type)}",
             hint="You will need to rewrite or cast the expression.",
-            position=value.position or None,
+            position=value.position,
         )
     return logical.SubscriptAssign(
         type=oids.JSONB,

@@ -16,10 +16,10 @@ from frontend.builtin.lookup import function_by_oid, is_routine, written_name
 from frontend.builtin.procs import Proc, aggregate_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
-from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, to_boolean
+from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to
 from frontend.sql.binder.collations import inherit, input_collation, name_of_collation, with_collation
 from frontend.sql.binder.expressions import bind, binds, shifted
-from frontend.sql.binder.operations import call, call_by_name, require_equality, signature
+from frontend.sql.binder.operations import call, call_by_name, signature
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.range_constructors import construct, with_constructors
 from frontend.sql.binder.resolution import Candidate, call_signature, find_function, missing_function, visible_functions
@@ -76,9 +76,7 @@ def bind_any_call(
     position = node.position
     name = node.names[-1]
     if len(node.arguments) > ARGUMENTS_MAX:
-        raise SqlError(
-            "54023", f"cannot pass more than {ARGUMENTS_MAX} arguments to a function", position=position or None
-        )
+        raise SqlError("54023", f"cannot pass more than {ARGUMENTS_MAX} arguments to a function", position=position)
     sets_before = len(query.set_returning)
     arguments, argument_names = bind_arguments(query, node.given_arguments() if node.shown_casts else node.arguments)
     if not argument_names:
@@ -120,7 +118,7 @@ def bind_any_call(
     if proc.kind == "p":
         shown = call_signature(binding, node.names, given, argument_names)
         hint = "To call a procedure, use CALL."
-        raise SqlError("42809", f"{shown} is a procedure", hint=hint, position=position or None)
+        raise SqlError("42809", f"{shown} is a procedure", hint=hint, position=position)
     _check_decoration(node, proc, name)
     if proc.kind == "a" and node.within_group:
         from frontend.sql.binder.aggregates import bind_ordered_set
@@ -139,7 +137,7 @@ def bind_any_call(
                 "0A000",
                 "aggregate function calls cannot contain set-returning function calls",
                 hint=LATERAL_HINT,
-                position=query.set_returning[sets_before][0].position or None,
+                position=query.set_returning[sets_before][0].position,
             )
         from frontend.sql.binder.aggregates import bind_aggregate
 
@@ -222,13 +220,11 @@ def bind_arguments(query: Query, nodes: Sequence[ast.Expression]) -> tuple[list[
     for node in nodes:
         if isinstance(node, ast.NamedArgument):
             if node.name in names:
-                raise SqlError(
-                    "42601", f'argument name "{node.name}" used more than once', position=node.position or None
-                )
+                raise SqlError("42601", f'argument name "{node.name}" used more than once', position=node.position)
             names.append(node.name)
             values.append(bind(query, node.value))
         elif names:
-            raise SqlError("42601", "positional argument cannot follow named argument", position=node.position or None)
+            raise SqlError("42601", "positional argument cannot follow named argument", position=node.position)
         else:
             values.append(bind(query, node))
     return values, names
@@ -276,7 +272,7 @@ def call_on_value(query: Query, name: str, operand: logical.Expression, position
     if candidate is None or candidate.proc.kind != "f" or candidate.proc.returns_set:
         return None
     if binding.spelling is not None and not binding.view_depth and written_name(binding.catalog, candidate.proc)[0]:
-        raise unsupported(f"a call of {name}() in field notation in a stored definition", position=position or None)
+        raise unsupported(f"a call of {name}() in field notation in a stored definition", position=position)
     converted, result = convert_arguments(binding, candidate, [operand])
     return call(binding, candidate.proc, result, converted, position=position)
 
@@ -296,7 +292,7 @@ def call_resolved(
 
 def _check_decoration(node: ast.FunctionCall, proc: Proc, name: str) -> None:
     """Raise an error if the call's clauses (DISTINCT, FILTER, OVER, …) do not suit the function's kind."""
-    position = node.position or None
+    position = node.position
     shown = ".".join(node.names[-1:]) if node.syntax or len(node.names) == 1 else ".".join(node.names)
     if proc.kind == "w" and node.over is None:
         raise SqlError("42809", f"window function {shown} requires an OVER clause", position=position)
@@ -305,28 +301,23 @@ def _check_decoration(node: ast.FunctionCall, proc: Proc, name: str) -> None:
     if proc.kind == "a":
         _check_aggregate_kind(node, proc, shown)
         return
-    what = "is not an aggregate function"
-    if proc.kind == "f":
-        if node.star:
-            raise SqlError("42809", f"{shown}(*) specified, but {shown} {what}", position=position)
-        if node.distinct:
-            raise SqlError("42809", f"DISTINCT specified, but {shown} {what}", position=position)
-        if node.within_group:
-            raise SqlError("42809", f"WITHIN GROUP specified, but {shown} {what}", position=position)
-        if node.order_by:
-            raise SqlError("42809", f"ORDER BY specified, but {shown} {what}", position=position)
-        if node.filter is not None:
-            raise SqlError("42809", f"FILTER specified, but {shown} {what}", position=position)
-        if node.over is not None:
-            raise SqlError(
-                "42809",
-                f"OVER specified, but {shown} is not a window function nor an aggregate function",
-                position=position,
-            )
+    if proc.kind != "f":
+        return
+    for clause, what in (
+        (node.star, f"{shown}(*)"),
+        (node.distinct, "DISTINCT"),
+        (node.within_group, "WITHIN GROUP"),
+        (node.order_by, "ORDER BY"),
+        (node.filter, "FILTER"),
+        (node.over, "OVER"),
+    ):
+        if clause:
+            kind = "a window function nor an aggregate function" if what == "OVER" else "an aggregate function"
+            raise SqlError("42809", f"{what} specified, but {shown} is not {kind}", position=position)
 
 
 def _check_aggregate_kind(node: ast.FunctionCall, proc: Proc, shown: str) -> None:
-    position = node.position or None
+    position = node.position
     kind = "n" if is_routine(proc.oid) else aggregate_by_oid(proc.oid).kind
     if kind != "n" and not node.within_group:
         raise SqlError("42809", f"WITHIN GROUP is required for ordered-set aggregate {shown}", position=position)
@@ -354,7 +345,7 @@ def convert_arguments(
     """
     proc, declared = candidate.proc, candidate.arguments
     if explicit_variadic and proc.variadic == oids.ANY and not binding.types.element(arguments[-1].type):
-        raise SqlError("42804", "VARIADIC argument must be an array", position=arguments[-1].position or None)
+        raise SqlError("42804", "VARIADIC argument must be an array", position=arguments[-1].position)
     if candidate.order is not None or len(arguments) < proc.argument_count:
         given = dict(zip(candidate.order or range(len(arguments)), arguments, strict=True))
         declared = proc.argument_types
@@ -364,10 +355,7 @@ def convert_arguments(
     if candidate.variadic_count and proc.variadic != oids.ANY:
         fixed = len(converted) - candidate.variadic_count
         members = converted[fixed:]
-        array = binding.types.array(members[0].type)
-        if not array:
-            name = binding.types.name(members[0].type)
-            raise SqlError("42704", f"could not find array type for data type {name}")
+        array = binding.types.require_array(members[0].type)
         converted[fixed:] = [
             logical.ArrayConstructor(type=array, elements=tuple(members), position=members[0].position)
         ]
@@ -446,7 +434,7 @@ def bind_sql_value(query: Query, node: ast.SqlValue) -> logical.Expression:
 def bind_grouping(query: Query, node: ast.Grouping) -> logical.Expression:
     """Bind GROUPING(…). Its arguments are matched to the keys after the whole query level is bound."""
     if len(node.arguments) > 31:
-        raise SqlError("54023", "GROUPING must have fewer than 32 arguments", position=node.position or None)
+        raise SqlError("54023", "GROUPING must have fewer than 32 arguments", position=node.position)
     arguments = tuple([bind(query, item) for item in node.arguments])
     owner = level_of(query, arguments)
     check_aggregate(owner, node.position, "grouping operations")
@@ -466,17 +454,3 @@ def level_of(query: Query, parts: object) -> Query:
         if owner is not None and owner.depth <= query.depth and (best is None or owner.depth > best.depth):
             best = owner
     return best if best is not None else query
-
-
-def bind_filter(query: Query, node: ast.FunctionCall) -> logical.Expression | None:
-    """Bind the FILTER (WHERE …) clause of an aggregate, or return None if it has none."""
-    if node.filter is None:
-        return None
-    with query.clause("FILTER"):
-        return to_boolean(query.binding, bind(query, node.filter), "FILTER")
-
-
-def require_distinct_support(query: Query, arguments: Sequence[logical.Expression]) -> None:
-    """Raise an error unless every argument type has the equality operator that DISTINCT needs."""
-    for argument in arguments:
-        require_equality(query.binding, argument.type, argument.position)

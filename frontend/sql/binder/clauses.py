@@ -57,21 +57,19 @@ def check_aggregate(query: Query, position: int, what: str = "aggregate function
     """Raise 42803 if the current clause may not contain an aggregate (or GROUPING)."""
     kind = query.kind
     if kind == "sub-SELECT in FROM":
-        raise SqlError(
-            "42803", f"{what} are not allowed in FROM clause of their own query level", position=position or None
-        )
+        raise SqlError("42803", f"{what} are not allowed in FROM clause of their own query level", position=position)
     if kind in _NO_AGGREGATES:
-        raise SqlError("42803", f"{what} are not allowed in {_DESCRIBED.get(kind, kind)}", position=position or None)
+        raise SqlError("42803", f"{what} are not allowed in {_DESCRIBED.get(kind, kind)}", position=position)
 
 
 def check_window(query: Query, position: int) -> None:
     """Raise 42P20 if the current clause may not contain a window function."""
     kind = query.kind
     if kind in _WINDOW_PARTS or kind in _WINDOW_FRAMES:
-        raise SqlError("42P20", "window functions are not allowed in window definitions", position=position or None)
+        raise SqlError("42P20", "window functions are not allowed in window definitions", position=position)
     if kind in _NO_WINDOWS:
         described = _DESCRIBED.get(kind, kind)
-        raise SqlError("42P20", f"window functions are not allowed in {described}", position=position or None)
+        raise SqlError("42P20", f"window functions are not allowed in {described}", position=position)
 
 
 def check_set_returning(query: Query, position: int) -> None:
@@ -82,19 +80,17 @@ def check_set_returning(query: Query, position: int) -> None:
             "0A000",
             f"set-returning functions are not allowed in {query.inside_set_returning}",
             hint=LATERAL_HINT,
-            position=position or None,
+            position=position,
         )
     if kind in _WINDOW_FRAMES:
-        raise SqlError(
-            "0A000", "set-returning functions are not allowed in window definitions", position=position or None
-        )
+        raise SqlError("0A000", "set-returning functions are not allowed in window definitions", position=position)
     if kind in _NO_SETS and not (kind == "VALUES" and query.single_row_insert):
         described = _DESCRIBED.get(kind, kind)
-        raise SqlError("0A000", f"set-returning functions are not allowed in {described}", position=position or None)
+        raise SqlError("0A000", f"set-returning functions are not allowed in {described}", position=position)
 
 
 def check_subquery(query: Query, position: int) -> None:
     """Raise 0A000 if the current clause may not contain a subquery."""
     described = _SUBQUERIES_REFUSED.get(query.kind)
     if described is not None:
-        raise SqlError("0A000", f"cannot use subquery in {described}", position=position or None)
+        raise SqlError("0A000", f"cannot use subquery in {described}", position=position)

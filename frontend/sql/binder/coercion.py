@@ -189,7 +189,7 @@ def coerce(
         wanted = target if expression.nested else types.element(target)
         rows = [coerce(binding, row, wanted, context, -1, position) for row in expression.elements]
         return replace(expression, type=target, elements=tuple(rows))
-    raise _cannot_cast(binding, source, target, position or expression.position)
+    raise cannot_cast(binding, source, target, position or expression.position)
 
 
 def _depend_on_domain(binding: StatementBinding, oid: int) -> None:
@@ -245,8 +245,8 @@ def _record_to_row(
     shape = binding.types.shape_of(expression, binding.shapes)
     where = position or expression.position
     if not isinstance(expression, logical.RowConstructor) or fields is None or shape is None:
-        raise _cannot_cast(binding, expression.type, target, where)
-    error = _cannot_cast(binding, expression.type, target, where)
+        raise cannot_cast(binding, expression.type, target, where)
+    error = cannot_cast(binding, expression.type, target, where)
     if len(fields) != len(expression.fields):
         error.detail = (
             "Input has too few columns." if len(fields) > len(expression.fields) else "Input has too many columns."
@@ -275,11 +275,10 @@ def _record_to_row(
     )
 
 
-def _cannot_cast(binding: StatementBinding, source: int, target: int, position: int) -> SqlError:
+def cannot_cast(binding: StatementBinding, source: int, target: int, position: int) -> SqlError:
+    """Return the 42846 error for a cast that does not exist."""
     types = binding.types
-    return SqlError(
-        "42846", f"cannot cast type {types.name(source)} to {types.name(target)}", position=position or None
-    )
+    return SqlError("42846", f"cannot cast type {types.name(source)} to {types.name(target)}", position=position)
 
 
 def apply_typmod(expression: logical.Expression, typmod: int, explicit: bool) -> logical.Expression:
@@ -308,6 +307,11 @@ def coerce_to(
     return apply_typmod(coerce(binding, expression, target, context, typmod, position), typmod, context == "e")
 
 
+def unknown_to_text(binding: StatementBinding, expression: logical.Expression) -> logical.Expression:
+    """Convert an expression of unknown type to text. Return any other expression unchanged."""
+    return coerce(binding, expression, oids.TEXT, "i") if expression.type == oids.UNKNOWN else expression
+
+
 def to_boolean(binding: StatementBinding, expression: logical.Expression, construct: str) -> logical.Expression:
     """Convert a condition to boolean. Raise 42804 if that is not possible."""
     return to_specific(binding, expression, oids.BOOL, construct)
@@ -325,7 +329,7 @@ def to_specific(
         raise SqlError(
             "42804",
             f"argument of {construct} must be type {types.name(target)}, not type {types.name(expression.type)}",
-            position=expression.position or None,
+            position=expression.position,
         )
     return result
 
@@ -357,7 +361,7 @@ def common_type(
             raise SqlError(
                 "42804",
                 f"{construct} types {types.name(best)} and {types.name(other)} cannot be matched",
-                position=item.position or None,
+                position=item.position,
             )
         elif not preferred and can_coerce(binding, best, other, "i") and not can_coerce(binding, other, best, "i"):
             best, category, preferred = other, types.category(other), types.preferred(other)
@@ -375,7 +379,7 @@ def to_common(
         raise SqlError(
             "42846",
             f"{construct} could not convert type {types.name(expression.type)} to {types.name(target)}",
-            position=expression.position or None,
+            position=expression.position,
         )
     return coerce(binding, expression, target, "i")
 

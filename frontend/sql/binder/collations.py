@@ -95,7 +95,7 @@ def combine(binding: StatementBinding, operands: Iterable[logical.Expression]) -
 def _mismatch(binding: StatementBinding, kind: str, conflict: tuple[int, int, int], hint: str | None) -> SqlError:
     one, other = [collation_names(binding.catalog, oid)[-1] for oid in conflict[:2]]
     message = f'collation mismatch between {kind} collations "{one}" and "{other}"'
-    return SqlError("42P21", message, hint=hint, position=conflict[2] or None)
+    return SqlError("42P21", message, hint=hint, position=conflict[2])
 
 
 def require_determinate(binding: StatementBinding, found: Derived) -> None:

@@ -32,14 +32,12 @@ def bind_with(query: Query, node: ast.With) -> None:
     """Register and bind the WITH queries of one query level."""
     for table in node.tables:
         if table.name in query.common_tables:
-            raise SqlError(
-                "42712", f'WITH query name "{table.name}" specified more than once', position=table.position or None
-            )
+            raise SqlError("42712", f'WITH query name "{table.name}" specified more than once', position=table.position)
         if not isinstance(table.query, ast.Select) and query.parent is not None:
             raise SqlError(
                 "0A000",
                 "WITH clause containing a data-modifying statement must be at the top level",
-                position=table.position or None,
+                position=table.position,
             )
         entry = CommonTableEntry(query.binding.new_id(), table.name, table, enclosing=query.binding.common_table)
         if not node.recursive:
@@ -89,7 +87,7 @@ def _bind_plain(query: Query, entry: CommonTableEntry) -> None:
         entry.returning = bool(table.query.returning)
     else:
         what = type(table.query).__name__.upper()
-        raise SqlError("0A000", f"{what} not supported in WITH query", position=table.position or None)
+        raise SqlError("0A000", f"{what} not supported in WITH query", position=table.position)
     _finish_entry(query, entry, plan.columns)
     entry.definition = logical.CteDefinition(
         id=entry.id, name=entry.name, plan=plan, materialized=table.materialized, modifies=modifies
@@ -109,7 +107,7 @@ def _renamed(entry: CommonTableEntry, columns: Sequence[logical.Column]) -> tupl
         raise SqlError(
             "42P10",
             f'WITH query "{entry.name}" has {len(columns)} columns available but {len(names)} columns specified',
-            position=entry.node.position or None,
+            position=entry.node.position,
         )
     return tuple(
         [replace(column, name=names[place]) if place < len(names) else column for place, column in enumerate(columns)]
@@ -125,7 +123,7 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
         raise SqlError(
             "42P19",
             f'recursive query "{entry.name}" must not contain data-modifying statements',
-            position=entry.node.position or None,
+            position=entry.node.position,
         )
     _check_recursion(entry, select)
     assert select.left is not None
@@ -171,13 +169,13 @@ def _unite(
         raise SqlError(
             "42P19",
             "aggregate functions are not allowed in a recursive query's recursive term",
-            position=entry.self_reference.aggregate_position or None,
+            position=entry.self_reference.aggregate_position,
         )
     if len(step.targets) != len(base):
         raise SqlError(
             "42601",
             "each UNION query must have the same number of columns",
-            position=(step.targets[0].position or None) if step.targets else None,
+            position=step.targets[0].position if step.targets else None,
         )
     assert entry.columns is not None
     binding = query.binding
@@ -197,7 +195,7 @@ def _unite(
                 f'recursive query "{entry.name}" column {place + 1} has type {name(column.type, column.typmod)} '
                 f"in non-recursive term but type {name(common, typmod)} overall",
                 hint="Cast the output of the non-recursive term to the correct type.",
-                position=positions[place] or None,
+                position=positions[place],
             )
         own, overall = collation_of_column(binding, column), combine(binding, [left, target.expression]).oid
         if own != overall and min(own, overall) > 0:
@@ -207,7 +205,7 @@ def _unite(
                 f'recursive query "{entry.name}" column {place + 1} has collation "{one}" in non-recursive term but '
                 f'collation "{other}" overall',
                 hint="Use the COLLATE clause to set the collation of the non-recursive term.",
-                position=positions[place] or None,
+                position=positions[place],
             )
         columns.append(inherit(binding, query.column(named.name, common, column.typmod), [left]))
     return tuple(columns)
@@ -215,7 +213,7 @@ def _unite(
 
 def _check_recursion(entry: CommonTableEntry, select: ast.Select) -> None:
     """Raise 42P19 or 0A000 unless the query is a UNION whose second term refers to it once, in an allowed place."""
-    position = entry.node.position or None
+    position = entry.node.position
     if select.operation != "union" or select.left is None or select.right is None:
         raise SqlError(
             "42P19",
@@ -230,7 +228,7 @@ def _check_recursion(entry: CommonTableEntry, select: ast.Select) -> None:
     ):
         if clause is not None:
             place = 0 if isinstance(clause, ast.Locking) else clause.position
-            raise SqlError("0A000", f"{what} in a recursive query is not implemented", position=place or None)
+            raise SqlError("0A000", f"{what} in a recursive query is not implemented", position=place)
     found = [
         *_references(select.with_, entry.name, "a subquery"),
         *_references(select.left, entry.name, "its non-recursive term"),
@@ -240,7 +238,7 @@ def _check_recursion(entry: CommonTableEntry, select: ast.Select) -> None:
         if within or count:
             problem = f"within {within}" if within else "more than once"
             message = f'recursive reference to query "{entry.name}" must not appear {problem}'
-            raise SqlError("42P19", message, position=place or None)
+            raise SqlError("42P19", message, position=place)
 
 
 def _mentions(node: object, name: str) -> bool:
@@ -298,14 +296,12 @@ def bind_reference(
         _bind_entry(owner, entry)
     is_inside = any(each is entry for each in outward(query.binding.common_table))
     if entry.columns is None or (entry.state == "binding" and not is_inside):
-        raise SqlError(
-            "0A000", "mutual recursion between WITH items is not implemented", position=entry.node.position or None
-        )
+        raise SqlError("0A000", "mutual recursion between WITH items is not implemented", position=entry.node.position)
     if not entry.returning:
         raise SqlError(
             "0A000",
             f'WITH query "{entry.name}" does not have a RETURNING clause',
-            position=position or None,
+            position=position,
         )
     if is_inside:
         entry.self_reference = query

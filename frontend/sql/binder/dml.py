@@ -14,9 +14,9 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.assignments import Assigned, assign_part, bind_assignments, part_type
-from frontend.sql.binder.coercion import coerce_to, to_boolean
+from frontend.sql.binder.coercion import coerce_to
 from frontend.sql.binder.ctes import bind_with, wrap_with
-from frontend.sql.binder.expressions import bind, bind_elements
+from frontend.sql.binder.expressions import bind_clause, bind_elements
 from frontend.sql.binder.from_items import bind_from, join_sources, table_item
 from frontend.sql.binder.on_conflict import bind_on_conflict
 from frontend.sql.binder.operations import call_by_name
@@ -54,7 +54,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.required_privileges import RequiredPrivileges
-from frontend.sql.plan.walk import references
+from frontend.sql.plan.walk import conjunction, references
 from frontend.types import oids
 from storage.catalog.objects import Column, Table, View
 
@@ -94,16 +94,7 @@ def bind_returning(
     columns = []
     for target in bound:
         column = query.new_column(target.name, target.expression)
-        columns.append(
-            logical.Column(
-                id=column.id,
-                name=column.name,
-                type=column.type,
-                typmod=column.typmod,
-                table=target.table,
-                attribute=target.attribute,
-            )
-        )
+        columns.append(replace(column, table=target.table, attribute=target.attribute))
     return tuple(columns), tuple([target.expression for target in bound])
 
 
@@ -129,7 +120,7 @@ class InsertBinding:
         self.written: WrittenView | None = None
         if self.view is not None:
             if node.on_conflict is not None:
-                raise unsupported("ON CONFLICT on a view", position=node.on_conflict.position or None)
+                raise unsupported("ON CONFLICT on a view", position=node.on_conflict.position)
             self.written = view_target(
                 query,
                 self.view,
@@ -173,7 +164,7 @@ class InsertBinding:
             return [(column, None) for column in live.values()]
         chosen: list[tuple[Column, ast.InsertColumn | None]] = []
         for written in self.node.columns:
-            position = written.position or None
+            position = written.position
             column = live.get(written.name)
             if column is None:
                 raise SqlError(
@@ -272,14 +263,14 @@ class InsertBinding:
             raise SqlError(
                 "42601",
                 "INSERT has more expressions than target columns",
-                position=position_of_extra or None,
+                position=position_of_extra,
             )
         if self.node.columns and width < len(self.columns):
             missing = self.columns[width][1]
             raise SqlError(
                 "42601",
                 "INSERT has more target columns than expressions",
-                position=(missing.position or None) if missing is not None else None,
+                position=missing.position if missing is not None else None,
             )
         if self.binding.spelling is not None:
             live = [column.name for column in (self.view or self.table).columns if not column.dropped]
@@ -312,7 +303,7 @@ class InsertBinding:
                     raise SqlError(
                         "42601",
                         "VALUES lists must all be the same length",
-                        position=(first.position or None) if first is not None else None,
+                        position=first.position if first is not None else None,
                     )
                 width = len(members)
                 extra = row[len(self.columns)].position if len(row) > len(self.columns) else 0
@@ -360,7 +351,7 @@ class InsertBinding:
         column, written = self.columns[place]
         if written is not None and written.steps:
             part = "an array element" if isinstance(written.steps[0], ast.Index) else "a subfield"
-            raise SqlError("0A000", f"cannot set {part} to DEFAULT", position=written.position or None)
+            raise SqlError("0A000", f"cannot set {part} to DEFAULT", position=written.position)
         return self._default(column)
 
     def _with_part(
@@ -489,19 +480,11 @@ def _bind_sources(
     check_conflicts(target_names, query.namespace)
     query.namespace = [*target_names, *query.namespace]
     set_lateral(query.namespace, False, True)
-    condition = None
-    if where is not None:
-        with query.clause("WHERE"):
-            condition = to_boolean(query.binding, bind(query, where), "WHERE")
+    condition = bind_clause(query, where, "WHERE") if where else None
     if target.written is not None and target.written.barrier:
         target.source.restriction = target.written.condition
     elif target.written is not None and target.written.condition is not None:
-        restriction = target.written.condition
-        condition = (
-            restriction
-            if condition is None
-            else logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=(restriction, condition))
-        )
+        condition = conjunction([part for part in (target.written.condition, condition) if part is not None])
     return [target.source, *sources], condition
 
 

@@ -15,15 +15,16 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder import scopes
 from frontend.sql.binder.clauses import check_subquery
 from frontend.sql.binder.coercion import (
-    coerce,
+    cannot_cast,
     coerce_to,
     common_type,
     common_typmod,
     to_boolean,
     to_common,
+    unknown_to_text,
 )
 from frontend.sql.binder.collations import collator_for, standing_for
-from frontend.sql.binder.operations import call_by_name, comparison_between, leftmost, make_operator
+from frontend.sql.binder.operations import call_by_name, equality_between, leftmost, make_operator
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.variables import find_variable, is_trigger_arguments, variable_or_column
 from frontend.sql.parser import ast
@@ -58,11 +59,17 @@ def bind(query: Query, node: ast.Expression) -> logical.Expression:
     """Bind an expression. Raise the same SqlErrors as PostgreSQL's parse analysis."""
     rule = RULES.get(type(node))
     if rule is None:
-        raise unsupported(f"{type(node).__name__} here", position=node.position or None)
+        raise unsupported(f"{type(node).__name__} here", position=node.position)
     value = rule(query, node)
     if query.binding.spelling is not None:
         query.binding.spelling.values[id(node)] = node, query, value
     return value
+
+
+def bind_clause(query: Query, node: ast.Expression, clause: str, construct: str = "") -> logical.Expression:
+    """Bind the boolean condition of a clause. `construct` is its name in a type error, if that differs."""
+    with query.clause(clause):
+        return to_boolean(query.binding, bind(query, node), construct or clause)
 
 
 @contextmanager
@@ -90,7 +97,7 @@ def bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
 
 def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
     if query.kind == "DEFAULT":
-        raise SqlError("0A000", "cannot use column reference in DEFAULT expression", position=node.position or None)
+        raise SqlError("0A000", "cannot use column reference in DEFAULT expression", position=node.position)
     names = node.names
     position = node.position
     if node.star:
@@ -111,7 +118,7 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
         raise scopes.missing_column(query, names[0], None, position)
     if len(names) > 4:
         raise SqlError(
-            "42601", f"improper qualified name (too many dotted names): {'.'.join(names)}", position=position or None
+            "42601", f"improper qualified name (too many dotted names): {'.'.join(names)}", position=position
         )
     schema = names[-3] if len(names) >= 3 else None
     relation, name = names[-2], names[-1]
@@ -131,7 +138,7 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
 
 def _bind_star(query: Query, node: ast.ColumnReference) -> logical.Expression:
     if not node.names:
-        raise SqlError("42601", 'row expansion via "*" is not supported here', position=node.position or None)
+        raise SqlError("42601", 'row expansion via "*" is not supported here', position=node.position)
     schema = node.names[-2] if len(node.names) >= 2 else None
     item = scopes.find_item(query, schema, node.names[-1], node.position)
     if item is None:
@@ -185,19 +192,19 @@ def bind_parameter(query: Query, node: ast.Parameter) -> logical.Expression:
 @binds(ast.SetToDefault)
 def bind_default(query: Query, node: ast.SetToDefault) -> logical.Expression:
     """Reject DEFAULT (42601). INSERT and UPDATE handle it themselves where it is allowed."""
-    raise SqlError("42601", "DEFAULT is not allowed in this context", position=node.position or None)
+    raise SqlError("42601", "DEFAULT is not allowed in this context", position=node.position)
 
 
 @binds(ast.CurrentOf)
 def bind_current_of(query: Query, node: ast.CurrentOf) -> logical.Expression:
     """Reject WHERE CURRENT OF (0A000), because cursors hold no row locks in Boreal."""
-    raise unsupported("WHERE CURRENT OF", position=node.position or None)
+    raise unsupported("WHERE CURRENT OF", position=node.position)
 
 
 @binds(ast.NamedArgument)
 def bind_named_argument(query: Query, node: ast.NamedArgument) -> logical.Expression:
     """Reject `name => value` outside the arguments of a function call (42601)."""
-    raise SqlError("42601", "named arguments are only allowed in function calls", position=node.position or None)
+    raise SqlError("42601", "named arguments are only allowed in function calls", position=node.position)
 
 
 # ── operators ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -247,16 +254,14 @@ def bind_boolean(query: Query, node: ast.BooleanExpression) -> logical.Expressio
 @binds(ast.Collate)
 def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
     """Bind COLLATE."""
-    operand = bind(query, node.operand)
     binding = query.binding
-    if operand.type == oids.UNKNOWN:
-        operand = coerce(binding, operand, oids.TEXT, "i")
+    operand = unknown_to_text(binding, bind(query, node.operand))
     fact = binding.types.fact(operand.type)
     if not fact.collation:
         raise SqlError(
             "42804",
             f"collations are not supported by type {binding.types.name(operand.type)}",
-            position=node.position or None,
+            position=node.position,
         )
     collation = require_collation(binding.catalog, binding.search_path, node.names, node.position)
     return logical.Collate(
@@ -282,11 +287,7 @@ def bind_cast(query: Query, node: ast.Cast) -> logical.Expression:
     place = node.position if operand.type == oids.RECORD else leftmost(node.position, [operand])
     result = coerce_to(binding, operand, target, typmod, "e", place)
     if result is None:
-        raise SqlError(
-            "42846",
-            f"cannot cast type {binding.types.name(operand.type)} to {binding.types.name(target)}",
-            position=node.position or node.type.position or None,
-        )
+        raise cannot_cast(binding, operand.type, target, node.position or node.type.position)
     return result
 
 
@@ -301,9 +302,7 @@ def bind_case(query: Query, node: ast.Case) -> logical.Expression:
         operand = None
         placeholder: logical.Expression | None = None
         if node.operand is not None:
-            operand = bind(query, node.operand)
-            if operand.type == oids.UNKNOWN:
-                operand = coerce(binding, operand, oids.TEXT, "i")
+            operand = unknown_to_text(binding, bind(query, node.operand))
             placeholder = logical.CaseValue(type=operand.type, typmod=operand.typmod, position=operand.position)
             placeholder = standing_for(binding, placeholder, operand)
         conditions: list[logical.Expression] = []
@@ -371,9 +370,9 @@ def bind_min_max(query: Query, node: ast.MinMax) -> logical.Expression:
 def bind_null_if(query: Query, node: ast.NullIf) -> logical.Expression:
     """Bind NULLIF. The result has the type to which the comparison converts its left operand."""
     left, right = bind(query, node.left), bind(query, node.right)
-    left, right, equality = comparison_between(query.binding, "=", left, right, node.position)
+    left, right, equality = equality_between(query.binding, left, right, node.position)
     if equality.type != oids.BOOL:
-        raise SqlError("42804", "NULLIF requires = operator to yield boolean", position=node.position or None)
+        raise SqlError("42804", "NULLIF requires = operator to yield boolean", position=node.position)
     return logical.NullIf(
         type=left.type, typmod=left.typmod, left=left, right=right, equality=equality, position=node.position
     )
@@ -404,7 +403,7 @@ def bind_row(query: Query, node: ast.Row) -> logical.Expression:
     """Bind ROW(…) as an anonymous record with fields f1, f2, and so on."""
     fields = bind_elements(query, node.elements)
     if len(fields) > 1664:
-        raise SqlError("54011", "ROW expressions can have at most 1664 entries", position=node.position or None)
+        raise SqlError("54011", "ROW expressions can have at most 1664 entries", position=node.position)
     names = tuple([f"f{place + 1}" for place in range(len(fields))])
     typmods = tuple([field.typmod for field in fields])
     return logical.RowConstructor(
@@ -431,7 +430,7 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
         else:
             value = bind(query, item)
             if value.type in _VECTORS:
-                raise unsupported(f"an array of {types.name(value.type)}", position=value.position or None)
+                raise unsupported(f"an array of {types.name(value.type)}", position=value.position)
             nested = nested or (types.element(value.type) != 0 and types.fact(value.type).length == -1)
             values.append(value)
     if wanted:
@@ -441,11 +440,7 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
         for value in values:
             result = coerce_to(binding, value, member, -1 if nested else typmod, "e")
             if result is None:
-                raise SqlError(
-                    "42846",
-                    f"cannot cast type {types.name(value.type)} to {types.name(member)}",
-                    position=value.position or None,
-                )
+                raise cannot_cast(binding, value.type, member, value.position)
             converted.append(result)
         return logical.ArrayConstructor(
             type=wanted, typmod=typmod, elements=tuple(converted), nested=nested, position=node.position
@@ -455,20 +450,14 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
             "42P18",
             "cannot determine type of empty array",
             hint="Explicitly cast to the desired type, for example ARRAY[]::integer[].",
-            position=node.position or None,
+            position=node.position,
         )
     member_type = common_type(binding, values, "ARRAY")
     assert member_type is not None
-    array_type = member_type if nested else types.array(member_type)
+    array_type = member_type if nested else types.require_array(member_type, node.position)
     if nested and not types.element(member_type):
         raise SqlError(
             "42704", f"could not find element type for data type {types.name(member_type)}", position=node.position
-        )
-    if not array_type:
-        raise SqlError(
-            "42704",
-            f"could not find array type for data type {types.name(member_type)}",
-            position=node.position or None,
         )
     elements = tuple([to_common(binding, value, member_type, "ARRAY") for value in values])
     return logical.ArrayConstructor(type=array_type, elements=elements, nested=nested, position=node.position)
@@ -489,7 +478,7 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
         raise SqlError(
             "42804",
             f"cannot subscript type {types.name(operand.type)} because it does not support subscripting",
-            position=operand.position or None,
+            position=operand.position,
         )
     if len(node.indexes) > DIMENSIONS_MAX:
         count = f"number of array dimensions ({len(node.indexes)}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
@@ -528,7 +517,7 @@ def bind_index(
 def _subscript_value(query: Query, node: ast.Expression) -> logical.Expression:
     value = coerce_to(query.binding, bind(query, node), oids.INT4, -1, "a")
     if value is None:
-        raise SqlError("42804", "array subscript must have type integer", position=node.position or None)
+        raise SqlError("42804", "array subscript must have type integer", position=node.position)
     return value
 
 
@@ -538,12 +527,10 @@ def bind_jsonb_index(query: Query, index: ast.Index) -> logical.Expression:
     if index.slice or index.upper is None:
         bound = index.upper if index.upper is not None else index.lower
         place = index.position if bound is None else bound.position
-        raise SqlError("42804", "jsonb subscript does not support slices", position=place or None)
+        raise SqlError("42804", "jsonb subscript does not support slices", position=place)
     value = bind(query, index.upper)
     if value.type == oids.UNKNOWN:
-        found = coerce_to(binding, value, oids.TEXT, -1, "i")
-        assert found is not None
-        return found
+        return unknown_to_text(binding, value)
     fitting = [found for kind in (oids.INT4, oids.TEXT) if (found := coerce_to(binding, value, kind, -1, "i"))]
     if len(fitting) != 1:
         wanted = "only one type, integer or text" if fitting else "either integer or text"
@@ -551,7 +538,7 @@ def bind_jsonb_index(query: Query, index: ast.Index) -> logical.Expression:
             "42804",
             f"subscript type {binding.types.name(value.type)} is not supported",
             hint=f"jsonb subscript must be coercible to {wanted}.",
-            position=value.position or None,
+            position=value.position,
         )
     return fitting[0]
 
@@ -572,7 +559,7 @@ def bind_field(query: Query, node: ast.FieldSelection) -> logical.Expression:
     """Bind `(row).name`."""
     operand = bind(query, node.operand)
     if node.name is None:
-        raise SqlError("42601", 'row expansion via "*" is not supported here', position=node.position or None)
+        raise SqlError("42601", 'row expansion via "*" is not supported here', position=node.position)
     return select_field(query, operand, node.name, node.position)
 
 
@@ -592,7 +579,7 @@ def select_field(query: Query, operand: logical.Expression, name: str, position:
         raise SqlError(
             "42809",
             f"column notation .{name} applied to type {types.name(operand.type)}, which is not a composite type",
-            position=position or operand.position or None,
+            position=position or operand.position,
         )
     if isinstance(operand, logical.RowConstructor):
         from frontend.sql.binder.targets import source_of_row
@@ -606,7 +593,7 @@ def select_field(query: Query, operand: logical.Expression, name: str, position:
         message = f'column "{name}" not found in data type {types.name(operand.type)}'
         if is_user_type(operand.type):
             position = operand.position
-    raise SqlError("42703", message, position=position or operand.position or None)
+    raise SqlError("42703", message, position=position or operand.position)
 
 
 def field_at(operand: logical.Expression, place: int, column: logical.Column, position: int) -> logical.Expression:
@@ -647,19 +634,13 @@ def bind_subquery(query: Query, node: ast.SubqueryExpression) -> logical.Express
     if node.kind == "exists":
         return logical.Exists(type=oids.BOOL, plan=plan, position=position)
     if len(plan.columns) != 1:
-        raise SqlError("42601", "subquery must return only one column", position=position or None)
+        raise SqlError("42601", "subquery must return only one column", position=position)
     column = plan.columns[0]
     if node.kind == "scalar":
         query.binding.subquery_labels[id(node)] = column.name
         return logical.ScalarSubquery(type=column.type, typmod=column.typmod, plan=plan, position=position)
     types = query.binding.types
     if column.type in _VECTORS:
-        raise unsupported(f"an array of {types.name(column.type)}", position=position or None)
-    array = column.type if types.element(column.type) else types.array(column.type)
-    if not array:
-        raise SqlError(
-            "42704",
-            f"could not find array type for data type {types.name(column.type)}",
-            position=position or None,
-        )
+        raise unsupported(f"an array of {types.name(column.type)}", position=position)
+    array = column.type if types.element(column.type) else types.require_array(column.type, position)
     return logical.ArraySubquery(type=array, typmod=column.typmod, plan=plan, position=position)

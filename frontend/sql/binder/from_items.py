@@ -16,7 +16,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
 from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.definitions import parse_query
-from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.locking import with_locking
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.scopes import (
@@ -37,6 +37,7 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
 from frontend.sql.plan.transition_tables import TransitionTable
 from frontend.sql.plan.virtual_relations import VirtualRelation
+from frontend.sql.plan.walk import conjunction
 from frontend.types import oids
 from storage.catalog.objects import Column, Index, Table, View
 from storage.catalog.objects import Sequence as SequenceRecord
@@ -80,7 +81,7 @@ def bind_item(query: Query, item: ast.FromItem) -> Bound:
             return bind_function_item(query, item)
         case ast.JoinItem():
             return _bind_join(query, item)
-    raise unsupported(type(item).__name__, position=item.position or None)
+    raise unsupported(type(item).__name__, position=item.position)
 
 
 # ── relations ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -97,7 +98,7 @@ def find_relation(
         raise SqlError(
             "0A000",
             f'cross-database references are not implemented: "{node.catalog}.{node.schema}.{node.name}"',
-            position=node.position or None,
+            position=node.position,
         )
     names = (node.name,) if node.schema is None else (node.schema, node.name)
     for schema, record in searched_schemas(binding.catalog, binding.search_path, names):
@@ -112,7 +113,13 @@ def find_relation(
     hint = None
     if binding.context.reads_history:
         hint = "No relation had this name at the time that the query reads. Check the name, or read AS OF a later time."
-    raise SqlError("42P01", f'relation "{shown}" does not exist', hint=hint, position=node.position or None)
+    raise SqlError("42P01", f'relation "{shown}" does not exist', hint=hint, position=node.position)
+
+
+def cannot_open_index(name: str, position: int = 0) -> SqlError:
+    """Return the error for an index that is named where a table is required."""
+    detail = "This operation is not supported for indexes."
+    return SqlError("42809", f'cannot open relation "{name}"', detail=detail, position=position)
 
 
 def find_common_table(query: Query, name: str) -> tuple[CommonTableEntry, Query] | None:
@@ -131,7 +138,7 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     binding = query.binding
     position = node.position or item.position
     if item.sample is not None:
-        raise unsupported("TABLESAMPLE", position=item.sample.position or None)
+        raise unsupported("TABLESAMPLE", position=item.sample.position)
     if node.schema is None:
         found = find_common_table(query, node.name)
         if found is not None:
@@ -154,12 +161,7 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if isinstance(relation, View):
         return _bind_view(query, relation, alias, shown_schema, item.alias, position)
     if isinstance(relation, Index):
-        raise SqlError(
-            "42809",
-            f'cannot open relation "{relation.name}"',
-            detail="This operation is not supported for indexes.",
-            position=position or None,
-        )
+        raise cannot_open_index(relation.name, position)
     privileges = binding.require(relation, "r", query)
     if isinstance(relation, SequenceRecord):
         binding.use_relation(relation.oid, relation.version)
@@ -363,8 +365,7 @@ def _bind_join(query: Query, item: ast.JoinItem) -> Bound:
     inner = [*left_names, *right_names]
     extra = []
     if item.using_alias is not None and item.alias is None:  # a join alias hides the USING alias
-        merged_item = NamespaceItem(item.using_alias, list(merged), None)
-        merged_item.columns_visible = False
+        merged_item = NamespaceItem(item.using_alias, list(merged), None, columns_visible=False)
         check_conflicts(inner, [merged_item])
         extra.append(merged_item)
     if item.alias is not None:
@@ -375,7 +376,7 @@ def _bind_join(query: Query, item: ast.JoinItem) -> Bound:
     for name in inner:
         name.columns_visible = False
     set_lateral(inner, False, True)
-    return join, [*inner, *extra, NamespaceItem(None, columns, None)]
+    return join, [*inner, *extra, NamespaceItem(None, columns, None, relation_visible=False)]
 
 
 def _visible_columns(names: Sequence[NamespaceItem]) -> list[ScopeColumn]:
@@ -396,8 +397,7 @@ def _join_condition(query: Query, names: list[NamespaceItem], node: ast.Expressi
     set_lateral(names, False, True)
     query.namespace = names
     try:
-        with query.clause("JOIN/ON"):
-            return to_boolean(query.binding, bind(query, node), "JOIN/ON")
+        return bind_clause(query, node, "JOIN/ON")
     finally:
         query.namespace = before
 
@@ -433,11 +433,7 @@ def _merge_columns(
         else:
             value = left_value
         merged.append(ScopeColumn(name, target, typmod, expression=value))
-    join.condition = (
-        conditions[0]
-        if len(conditions) == 1
-        else logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=tuple(conditions))
-    )
+    join.condition = conjunction(conditions)
     return merged
 
 

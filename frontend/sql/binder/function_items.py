@@ -8,7 +8,7 @@ from frontend.builtin.lookup import function_by_oid
 from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_any_call
-from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.coercion import unknown_to_text
 from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind
@@ -128,10 +128,9 @@ def _bind_one(
         raise SqlError(
             "0A000",
             "set-returning functions must appear at top level of FROM",
-            position=query.set_returning[sets_before][0].position or None,
+            position=query.set_returning[sets_before][0].position,
         )
-    if bound.type == oids.UNKNOWN:
-        bound = coerce(binding, bound, oids.TEXT, "i")
+    bound = unknown_to_text(binding, bound)
     name = label(node, binding.subquery_labels)
     outputs: list[logical.Column] = []
     if isinstance(bound, logical.SetReturningCall | logical.Call):
@@ -151,7 +150,7 @@ def _bind_one(
             raise SqlError(
                 "42601",
                 'a column definition list is required for functions returning "record"',
-                position=node.position or None,
+                position=node.position,
             )
         return _as_rows(bound, columns), [(item.name, item.type, item.typmod) for item in columns], False
     if len(outputs) == 1 and outputs[0].name in (proc.argument_names or ()):
@@ -169,7 +168,7 @@ def _with_definitions(
     outputs: Sequence[logical.Column],
 ) -> tuple[logical.Expression, Shape, bool]:
     binding = query.binding
-    position = definitions[0].position or node.position or None
+    position = definitions[0].position or node.position
     if outputs:
         raise SqlError(
             "42601",
@@ -190,7 +189,7 @@ def _with_definitions(
             raise SqlError(
                 "42701",
                 f'column name "{definition.name}" specified more than once',
-                position=definition.position or None,
+                position=definition.position,
             )
         shape.append((definition.name, type_oid, typmod))
     columns = tuple([logical.Column(id=0, name=name, type=type_oid, typmod=typmod) for name, type_oid, typmod in shape])

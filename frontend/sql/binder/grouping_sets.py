@@ -85,7 +85,7 @@ def _sets_of(item: ast.Expression, key: Callable[[ast.Expression], int]) -> list
     if item.kind == "rollup":
         return [tuple([place for part in parts[:length] for place in part]) for length in range(len(parts), -1, -1)]
     if len(parts) > 12:
-        raise SqlError("54011", "CUBE is limited to 12 elements", position=item.position or None)
+        raise SqlError("54011", "CUBE is limited to 12 elements", position=item.position)
     return [
         tuple([place for at, part in enumerate(parts) if not mask >> (len(parts) - 1 - at) & 1 for place in part])
         for mask in range(1 << len(parts))
@@ -95,7 +95,7 @@ def _sets_of(item: ast.Expression, key: Callable[[ast.Expression], int]) -> list
 def _check_key(query: Query, value: logical.Expression, position: int) -> None:
     used = free_columns(value)
     if any(column.id in used for _, column in query.aggregates):
-        raise SqlError("42803", "aggregate functions are not allowed in GROUP BY", position=value.position or None)
+        raise SqlError("42803", "aggregate functions are not allowed in GROUP BY", position=value.position)
     if any(column.id in used for window in query.windows for _, column in window.calls):
-        raise SqlError("42P20", "window functions are not allowed in GROUP BY", position=value.position or None)
+        raise SqlError("42P20", "window functions are not allowed in GROUP BY", position=value.position)
     require_equality(query.binding, value.type, position or value.position)

@@ -13,7 +13,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.calls import bind_any_call
-from frontend.sql.binder.coercion import coerce, coerce_to
+from frontend.sql.binder.coercion import coerce_to, unknown_to_text
 from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query
@@ -31,7 +31,7 @@ def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Express
     if node.returning is not None:
         target, _ = query.binding.types.resolve(node.returning, query.binding.search_path)
         if target == oids.BYTEA:
-            raise unsupported("RETURNING bytea", position=node.returning.position or None)
+            raise unsupported("RETURNING bytea", position=node.returning.position)
         if target not in (oids.JSON, oids.JSONB):
             inner = msgspec.structs.replace(node, returning=None)
             return bind(query, ast.Cast(inner, msgspec.structs.replace(node.returning, position=0)))
@@ -41,7 +41,7 @@ def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Express
     if node.query is not None:
         arguments = [bind(query, ast.SubqueryExpression("array", node.query, position=node.position))]
     else:
-        arguments = [_typed(query, bind(query, item)) for item in node.arguments]
+        arguments = [unknown_to_text(query.binding, bind(query, item)) for item in node.arguments]
     if node.returning is None:
         binary = any(item.type == oids.JSONB for item in arguments)
     return logical.JsonBuild(
@@ -54,13 +54,9 @@ def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Express
     )
 
 
-def _typed(query: Query, value: logical.Expression) -> logical.Expression:
-    return coerce(query.binding, value, oids.TEXT, "i") if value.type == oids.UNKNOWN else value
-
-
 def _document(query: Query, node: ast.Expression) -> logical.Expression:
     """Bind a value that will be parsed as JSON, decoding bytea as UTF-8 text."""
-    value = _typed(query, bind(query, node))
+    value = unknown_to_text(query.binding, bind(query, node))
     if value.type != oids.BYTEA:
         return value
     utf8 = logical.Constant(type=oids.NAME, value="UTF8")
@@ -96,7 +92,7 @@ def bind_format(query: Query, node: ast.JsonFormat) -> logical.Expression:
         raise SqlError(
             "42804",
             "cannot use non-string types with explicit FORMAT JSON clause",
-            position=node.position or None,
+            position=node.position,
         )
     return converted
 

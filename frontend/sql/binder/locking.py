@@ -111,7 +111,7 @@ def _check_shape(query: Query, node: ast.Select, name: str) -> None:
 
 
 def _named(query: Query, items: list[NamespaceItem], relation: ast.RelationName, name: str) -> NamespaceItem:
-    position = relation.position or None
+    position = relation.position
     if relation.schema is not None:
         raise SqlError("42601", f"{name} must specify unqualified relation names", position=position)
     for item in items:

@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.sql.binder.assignments import bind_assignments
-from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.ctes import bind_with, wrap_with
 from frontend.sql.binder.dml import InsertBinding
-from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.from_items import bind_from, join_sources, table_item
 from frontend.sql.binder.row_security import existing_checks, row_checks
 from frontend.sql.binder.scopes import NamespaceItem, make_join, set_lateral
@@ -87,8 +86,7 @@ class _Merge:
         everything = [*self.target_names, *source_names]
         set_lateral(everything, False, True)
         query.namespace = everything
-        with query.clause("JOIN/ON"):
-            condition = to_boolean(query.binding, bind(query, node.condition), "JOIN/ON")
+        condition = bind_clause(query, node.condition, "JOIN/ON")
         key = self.target.use(logical.ROW_KEY)
         row = self.target.use(logical.WHOLE_ROW)
         actions = []
@@ -124,10 +122,7 @@ class _Merge:
 
     def _action(self, when: ast.MergeWhen) -> tuple[logical.MergeAction, RequiredPrivileges | None]:
         query = self.query
-        condition = None
-        if when.condition is not None:
-            with query.clause("MERGE WHEN"):
-                condition = to_boolean(query.binding, bind(query, when.condition), "WHEN")
+        condition = bind_clause(query, when.condition, "MERGE WHEN", "WHEN") if when.condition else None
         action = logical.MergeAction(matched=when.matched, kind=when.action, condition=condition)
         if when.action == "nothing":
             return action, None

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.assignments import bind_assignments
-from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.collations import derive
-from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.expressions import bind, bind_clause
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import by_number, new_row_ids
@@ -17,7 +16,7 @@ from frontend.sql.executor.dml_errors import no_arbiter
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
-from frontend.sql.plan.walk import without_collate
+from frontend.sql.plan.walk import conjuncts, without_collate
 from frontend.types.collations import require_collation
 from storage.catalog.objects import Constraint, Table
 
@@ -44,19 +43,19 @@ def bind_on_conflict(
         privileges: The privileges that the INSERT requires on the table. Index inference adds SELECT on the index's
             columns, and DO UPDATE adds UPDATE.
     """
-    binding = query.binding
     arbiters, promised = _infer(query, node, table, name, schema, target, privileges)
     existing = new_row_ids(query, table)
     excluded = new_row_ids(query, table)
+    do_nothing = logical.OnConflict(
+        arbiters=arbiters,
+        assignments=None,
+        where=None,
+        existing_ids=existing,
+        excluded_ids=excluded,
+        assumed_parameters=promised,
+    )
     if node.assignments is None:
-        return logical.OnConflict(
-            arbiters=arbiters,
-            assignments=None,
-            where=None,
-            existing_ids=existing,
-            excluded_ids=excluded,
-            assumed_parameters=promised,
-        )
+        return do_nothing
     query.namespace = [
         row_namespace(query, "excluded", table.columns, by_number(table, excluded), privileges=privileges),
         row_namespace(query, name, table.columns, by_number(table, existing), schema, table, privileges),
@@ -66,18 +65,8 @@ def bind_on_conflict(
     privileges.updated.update([number for number, _ in assigned.values])
     if assigned.records:
         raise unsupported("assignment of several columns from a sub-SELECT in ON CONFLICT DO UPDATE")
-    where = None
-    if node.where is not None:
-        with query.clause("WHERE"):
-            where = to_boolean(binding, bind(query, node.where), "WHERE")
-    return logical.OnConflict(
-        arbiters=arbiters,
-        assignments=assigned.values,
-        where=where,
-        existing_ids=existing,
-        excluded_ids=excluded,
-        assumed_parameters=promised,
-    )
+    where = bind_clause(query, node.where, "WHERE") if node.where else None
+    return replace(do_nothing, assignments=assigned.values, where=where)
 
 
 def _infer(
@@ -93,7 +82,7 @@ def _infer(
 
     An empty tuple of OIDs means any unique index. Raises 42P10 if no index matches the conflict target.
     """
-    position = node.position or None
+    position = node.position
     wanted = node.target
     if wanted is None:
         if node.assignments is not None:
@@ -118,7 +107,7 @@ def _infer(
     collations: list[tuple[logical.Expression, int]] = []
     for element in wanted.elements:
         if element.opclass:
-            raise unsupported("an operator class in ON CONFLICT", position=element.position or None)
+            raise unsupported("an operator class in ON CONFLICT", position=element.position)
         if element.descending or element.nulls_first is not None:
             what = "ASC/DESC" if element.descending else "NULLS FIRST/LAST"
             raise SqlError("42P10", f"{what} is not allowed in ON CONFLICT clause", position=position)
@@ -132,10 +121,7 @@ def _infer(
             binding = query.binding
             named = require_collation(binding.catalog, binding.search_path, element.collation, element.position)
             collations.append((keys[-1], named.oid))
-    predicate = None
-    if wanted.where is not None:
-        with query.clause("index predicate"):
-            predicate = to_boolean(query.binding, bind(query, wanted.where), "WHERE")
+    predicate = bind_clause(query, wanted.where, "index predicate", "WHERE") if wanted.where else None
     fitting = [
         bound
         for bound in target.indexes
@@ -186,8 +172,8 @@ def _implies(given: logical.Expression | None, needed: logical.Expression | None
     if given is None:
         return None
     promised: list[tuple[logical.Expression, logical.Expression]] = []
-    have = _conjuncts(given)
-    for item in _conjuncts(needed):
+    have = conjuncts(given)
+    for item in conjuncts(needed):
         for candidate in have:
             pairs: list[tuple[logical.Expression, logical.Expression]] = []
             if _agree(candidate, item, pairs):
@@ -238,9 +224,3 @@ def _is_parameter(expression: logical.Expression) -> bool:
     while isinstance(expression, logical.Cast):
         expression = expression.operand
     return isinstance(expression, logical.ParameterRef)
-
-
-def _conjuncts(expression: logical.Expression) -> tuple[logical.Expression, ...]:
-    if isinstance(expression, logical.BooleanOperation) and expression.operator == "and":
-        return tuple([part for item in expression.arguments for part in _conjuncts(item)])
-    return (expression,)

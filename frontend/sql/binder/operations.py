@@ -109,7 +109,7 @@ def apply_operator(
     if resolved.proc.name == "nameregexeq":  # the planner turns psql's '^(name)$' into a lookup
         binding.compare_as_written(converted[1])
     if resolved.proc.returns_set:
-        raise SqlError("0A000", f"operator {resolved.operator.name} must not return a set", position=position or None)
+        raise SqlError("0A000", f"operator {resolved.operator.name} must not return a set", position=position)
     return call(
         binding,
         resolved.proc,
@@ -120,41 +120,28 @@ def apply_operator(
     )
 
 
-def comparison_between(
-    binding: StatementBinding,
-    name: str,
-    left: logical.Expression,
-    right: logical.Expression,
-    position: int,
-    slots: tuple[int, int] = (0, 1),
-    schema: str | None = None,
+def equality_between(
+    binding: StatementBinding, left: logical.Expression, right: logical.Expression, position: int
 ) -> tuple[logical.Expression, logical.Expression, logical.Expression]:
-    """Resolve a comparison and return (converted left, converted right, comparison).
+    """Resolve the = operator and return (converted left, converted right, comparison).
 
-    The comparison is a call over two CaseValue placeholders, numbered by `slots`.
+    The comparison is a call over two CaseValue placeholders.
     """
-    resolved = resolve_operator(binding, name, left.type, right.type, position, schema)
+    resolved = resolve_operator(binding, "=", left.type, right.type, position)
     new_left = coerce(binding, left, resolved.arguments[0], "i")
     new_right = coerce(binding, right, resolved.arguments[1], "i")
-    return new_left, new_right, over_placeholders(binding, resolved, slots, position, (new_left, new_right))
+    return new_left, new_right, over_placeholders(binding, resolved, position, (new_left, new_right))
 
 
 def over_placeholders(
-    binding: StatementBinding,
-    resolved: ResolvedOperator,
-    slots: tuple[int, int],
-    position: int,
-    operands: Sequence[logical.Expression],
+    binding: StatementBinding, resolved: ResolvedOperator, position: int, operands: Sequence[logical.Expression]
 ) -> logical.Call:
     """Build the call of a resolved binary operator over two CaseValue placeholders, which stand for `operands`."""
     return call(
         binding,
         resolved.proc,
         resolved.result,
-        [
-            logical.CaseValue(type=resolved.arguments[0], slot=slots[0]),
-            logical.CaseValue(type=resolved.arguments[1], slot=slots[1]),
-        ],
+        [logical.CaseValue(type=oid, slot=slot) for slot, oid in enumerate(resolved.arguments)],
         operator=resolved.operator.symbol,
         position=position,
         operands=operands,
@@ -170,7 +157,7 @@ def require_ordering(binding: StatementBinding, oid: int, position: int) -> None
             "42883",
             f"could not identify an ordering operator for type {binding.types.name(oid)}",
             hint="Use an explicit ordering operator or modify the query.",
-            position=position or None,
+            position=position,
         )
 
 
@@ -196,5 +183,5 @@ def require_equality(binding: StatementBinding, oid: int, position: int) -> None
         raise SqlError(
             "42883",
             f"could not identify an equality operator for type {binding.types.name(oid)}",
-            position=position or None,
+            position=position,
         )

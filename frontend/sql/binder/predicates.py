@@ -18,7 +18,7 @@ from frontend.sql.binder.collations import is_key, over_keys, standing_for
 from frontend.sql.binder.expressions import bind, bind_elements, binds
 from frontend.sql.binder.operations import (
     apply_operator,
-    comparison_between,
+    equality_between,
     leftmost,
     make_operator,
     over_placeholders,
@@ -59,7 +59,7 @@ def _bind_distinct(query: Query, node: ast.IsTest, other: ast.Expression) -> log
     if isinstance(node.operand, ast.Row) and isinstance(other, ast.Row):
         left, right = bind_elements(query, node.operand.elements), bind_elements(query, other.elements)
         if len(left) != len(right):
-            raise SqlError("42601", "unequal number of entries in row expressions", position=node.position or None)
+            raise SqlError("42601", "unequal number of entries in row expressions", position=node.position)
         parts = [
             make_distinct(query, one, two, node.position, negated=False) for one, two in zip(left, right, strict=True)
         ]
@@ -78,9 +78,9 @@ def make_distinct(
     for value, tested in ((right, left), (left, right)):
         if isinstance(value, logical.Constant) and value.value is None and value.type == oids.UNKNOWN:
             return logical.NullTest(type=oids.BOOL, operand=tested, negated=not negated, position=position)
-    left, right, equality = comparison_between(query.binding, "=", left, right, position)
+    left, right, equality = equality_between(query.binding, left, right, position)
     if equality.type != oids.BOOL:
-        raise SqlError("42804", "IS DISTINCT FROM requires = operator to yield boolean", position=position or None)
+        raise SqlError("42804", "IS DISTINCT FROM requires = operator to yield boolean", position=position)
     return logical.DistinctTest(
         type=oids.BOOL,
         left=left,
@@ -143,21 +143,13 @@ def bind_in(query: Query, node: ast.In) -> logical.Expression:
         return result
     if isinstance(node.operand, ast.Row):
         left = bind_elements(query, node.operand.elements)
-        parts: list[logical.Expression] = []
-        for item in node.items:
-            if not isinstance(item, ast.Row):
-                parts.append(
-                    make_operator(
-                        query.binding,
-                        "<>" if node.negated else "=",
-                        bind(query, node.operand),
-                        bind(query, item),
-                        node.position,
-                    )
-                )
-                continue
-            right = bind_elements(query, item.elements)
-            parts.append(compare_rows(query, "<>" if node.negated else "=", left, right, node.position))
+        operator = "<>" if node.negated else "="
+        parts = [
+            compare_rows(query, operator, left, bind_elements(query, item.elements), node.position)
+            if isinstance(item, ast.Row)
+            else make_operator(query.binding, operator, bind(query, node.operand), bind(query, item), node.position)
+            for item in node.items
+        ]
         return _combine("and" if node.negated else "or", parts, node.position)
     return _bind_in_list(query, node)
 
@@ -187,7 +179,7 @@ def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
                 type=oids.BOOL,
                 operand=left,
                 items=tuple(items),
-                comparison=over_placeholders(binding, resolved, (0, 1), node.position, [left, *items]),
+                comparison=over_placeholders(binding, resolved, node.position, [left, *items]),
                 negated=node.negated,
                 position=leftmost(node.position, [operand]),
             )
@@ -213,7 +205,7 @@ def _in_lifted_list(query: Query, node: ast.In, operand: logical.Expression) -> 
     resolved = resolve_operator(binding, "=", operand.type, target, node.position)
     left, array = coerce(binding, operand, resolved.arguments[0], "i"), coerce(binding, given, types.array(target), "i")
     array = coerce(binding, array, types.array(resolved.arguments[1]), "i")
-    comparison = over_placeholders(binding, resolved, (0, 1), node.position, (left, array))
+    comparison = over_placeholders(binding, resolved, node.position, (left, array))
     found = over_keys(logical.Quantified(type=oids.BOOL, operand=left, array=array, comparison=comparison, all=False))
     return logical.Not(type=oids.BOOL, operand=found) if node.negated else found
 
@@ -255,23 +247,17 @@ def bind_quantified(query: Query, node: ast.Quantified) -> logical.Expression:
     if array.type != oids.UNKNOWN:
         element = binding.types.element(array.type)
         if not element:
-            raise SqlError("42809", "op ANY/ALL (array) requires array on right side", position=node.position or None)
+            raise SqlError("42809", "op ANY/ALL (array) requires array on right side", position=node.position)
     resolved = resolve_operator(binding, node.name, left.type, element, node.position, node.schema)
     if resolved.result != oids.BOOL:
-        raise SqlError("42809", "op ANY/ALL (array) requires operator to yield boolean", position=node.position or None)
-    wanted = binding.types.array(resolved.arguments[1])
-    if not wanted:
-        raise SqlError(
-            "42704",
-            f"could not find array type for data type {binding.types.name(resolved.arguments[1])}",
-            position=node.position or None,
-        )
+        raise SqlError("42809", "op ANY/ALL (array) requires operator to yield boolean", position=node.position)
+    wanted = binding.types.require_array(resolved.arguments[1], node.position)
     operand, array = coerce(binding, left, resolved.arguments[0], "i"), coerce(binding, array, wanted, "i")
     quantified = logical.Quantified(
         type=oids.BOOL,
         operand=operand,
         array=array,
-        comparison=over_placeholders(binding, resolved, (0, 1), node.position, (operand, array)),
+        comparison=over_placeholders(binding, resolved, node.position, (operand, array)),
         all=every,
         position=leftmost(node.position, [left]),
     )
@@ -295,20 +281,15 @@ def _quantified_query(
     plan = bind_inner_query(query, inner)
     if len(plan.columns) != len(operands):
         fewer = "few" if len(plan.columns) < len(operands) else "many"
-        raise SqlError("42601", f"subquery has too {fewer} columns", position=position or None)
+        raise SqlError("42601", f"subquery has too {fewer} columns", position=position)
     count = len(operands)
     converted: list[logical.Expression] = []
-    lefts: list[logical.Expression] = []
-    privileges: list[logical.Expression] = []
+    left_values: list[logical.Expression] = []
+    right_values: list[logical.Expression] = []
     members: list[logical.Expression] = []
     for place, (operand, column) in enumerate(zip(operands, plan.columns, strict=True)):
         resolved = resolve_operator(binding, operator, operand.type, column.type, position, schema)
-        if resolved.result != oids.BOOL:
-            raise SqlError(
-                "42804",
-                f"row comparison operator must yield type boolean, not type {binding.types.name(resolved.result)}",
-                position=position or None,
-            )
+        _require_boolean(query, resolved.result, position)
         value = coerce(binding, operand, resolved.arguments[0], "i")
         member = coerce(binding, reference(column), resolved.arguments[1], "i")
         compared = apply_operator(binding, resolved, (value, member), position)
@@ -316,14 +297,14 @@ def _quantified_query(
             value, member = compared.arguments
         converted.append(value)
         members.append(member)
-        for placeholders, side, slot in ((lefts, value, place), (privileges, member, count + place)):
+        for placeholders, side, slot in ((left_values, value, place), (right_values, member, count + place)):
             placeholder = logical.CaseValue(type=side.type, typmod=side.typmod, slot=slot)
             placeholders.append(standing_for(binding, placeholder, side))
     if not all(isinstance(member, logical.ColumnRef) for member in members):
         # Convert the columns once inside the subquery instead of in each comparison, so that they can be hashed.
         columns = [query.new_column(column.name, member) for column, member in zip(plan.columns, members, strict=True)]
         plan = logical.Project(columns=tuple(columns), input=plan, expressions=tuple(members))
-    comparison = compare_rows(query, operator, lefts, privileges, position, schema)
+    comparison = compare_rows(query, operator, left_values, right_values, position, schema)
     return logical.QuantifiedSubquery(
         type=oids.BOOL,
         operands=tuple(converted),
@@ -364,7 +345,7 @@ def _compare_row_with_query(
     plan = bind_inner_query(query, subquery.query)
     if len(plan.columns) != len(left):
         fewer = "few" if len(plan.columns) < len(left) else "many"
-        raise SqlError("42601", f"subquery has too {fewer} columns", position=node.position or None)
+        raise SqlError("42601", f"subquery has too {fewer} columns", position=node.position)
     record = logical.RowConstructor(
         type=oids.RECORD,
         fields=tuple(
@@ -393,6 +374,12 @@ def _compare_row_with_query(
     )
 
 
+def _require_boolean(query: Query, result: int, position: int) -> None:
+    if result != oids.BOOL:
+        message = f"row comparison operator must yield type boolean, not type {query.binding.types.name(result)}"
+        raise SqlError("42804", message, position=position)
+
+
 def compare_rows(
     query: Query,
     operator: str,
@@ -404,9 +391,9 @@ def compare_rows(
     """Build a row comparison: AND of the fields for =, OR for <>, and lexicographic order otherwise."""
     binding = query.binding
     if len(left) != len(right):
-        raise SqlError("42601", "unequal number of entries in row expressions", position=position or None)
+        raise SqlError("42601", "unequal number of entries in row expressions", position=position)
     if not left:
-        raise SqlError("0A000", "cannot compare rows of zero length", position=position or None)
+        raise SqlError("0A000", "cannot compare rows of zero length", position=position)
     if len(left) == 1:
         return make_operator(binding, operator, left[0], right[0], position, schema)
     resolved = [
@@ -414,12 +401,7 @@ def compare_rows(
         for one, two in zip(left, right, strict=True)
     ]
     for item in resolved:
-        if item.result != oids.BOOL:
-            raise SqlError(
-                "42804",
-                f"row comparison operator must yield type boolean, not type {binding.types.name(item.result)}",
-                position=position or None,
-            )
+        _require_boolean(query, item.result, position)
     if operator in ("=", "<>"):
         parts = [
             apply_operator(binding, item, [one, two], position)
@@ -431,21 +413,21 @@ def compare_rows(
             "0A000",
             f"could not determine interpretation of row comparison operator {operator}",
             hint="Row comparison operators must be associated with btree operator families.",
-            position=position or None,
+            position=position,
         )
-    lefts = [coerce(binding, one, item.arguments[0], "i") for one, item in zip(left, resolved, strict=True)]
-    privileges = [coerce(binding, two, item.arguments[1], "i") for two, item in zip(right, resolved, strict=True)]
+    left_values = [coerce(binding, one, item.arguments[0], "i") for one, item in zip(left, resolved, strict=True)]
+    right_values = [coerce(binding, two, item.arguments[1], "i") for two, item in zip(right, resolved, strict=True)]
     pairs = []
-    for one, two in zip(lefts, privileges, strict=True):
+    for one, two in zip(left_values, right_values, strict=True):
         less = resolve_operator(binding, "<", one.type, two.type, position)
         equal = resolve_operator(binding, "=", one.type, two.type, position)
-        below, same = [over_placeholders(binding, each, (0, 1), position, (one, two)) for each in (less, equal)]
+        below, same = [over_placeholders(binding, each, position, (one, two)) for each in (less, equal)]
         pairs.append((below, same))
     return logical.RowComparison(
         type=oids.BOOL,
         operator=cast(Literal["<", "<=", ">", ">="], operator),
-        left=tuple(lefts),
-        right=tuple(privileges),
+        left=tuple(left_values),
+        right=tuple(right_values),
         parts=tuple(pairs),
         position=leftmost(position, [*left, *right]),
     )

@@ -24,12 +24,12 @@ from storage.catalog.objects import Routine
 def bind_procedure_arguments(query: Query, node: ast.ProcedureArguments) -> logical.Expression:
     """Resolve a procedure, and return a row of its OID and the values of its input parameters."""
     binding, call = query.binding, node.call
-    catalog, position = binding.catalog, call.position or None
+    catalog, position = binding.catalog, call.position
     with query.clause("CALL"):
         arguments, names = bind_arguments(query, call.arguments)
     for item in walk(tuple(arguments)):
         if isinstance(item, SUBQUERIES):
-            raise SqlError("0A000", "cannot use subquery in CALL argument", position=item.position or None)
+            raise SqlError("0A000", "cannot use subquery in CALL argument", position=item.position)
     procs = [
         proc_of(catalog, routine, with_outputs=True)
         if isinstance(routine := catalog.objects.get(proc.oid), Routine) and routine.kind == "p"

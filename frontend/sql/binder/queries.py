@@ -19,19 +19,19 @@ from frontend.sql.binder.coercion import (
     coerce,
     common_type,
     common_typmod,
-    to_boolean,
     to_common,
     to_specific,
+    unknown_to_text,
 )
 from frontend.sql.binder.collations import combine, grouping_key, inexact_collators, inherit, require_determinate
 from frontend.sql.binder.ctes import bind_with, wrap_with
-from frontend.sql.binder.expressions import INT4_MAX, bind, bind_elements, signed_constant
+from frontend.sql.binder.expressions import INT4_MAX, bind, bind_clause, bind_elements, signed_constant
 from frontend.sql.binder.from_items import bind_from, join_sources
 from frontend.sql.binder.grouping_sets import bind_group_by
 from frontend.sql.binder.locking import bind_locking
 from frontend.sql.binder.operations import require_equality
 from frontend.sql.binder.scopes import Source
-from frontend.sql.binder.sorting import default_sort_key, make_sort_key
+from frontend.sql.binder.sorting import default_sort_key, make_sort_key, unique_sort_keys
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
 from frontend.sql.binder.windows import bind_window_clause
@@ -49,7 +49,7 @@ def bind_query(
 ) -> Body:
     """Bind a query at a new level below `parent`. With `resolve_unknowns`, untyped outputs become text."""
     if node.into is not None:
-        raise SqlError("42601", "SELECT ... INTO is not allowed here", position=node.into.relation.position or None)
+        raise SqlError("42601", "SELECT ... INTO is not allowed here", position=node.into.relation.position)
     query = Query(binding, parent)
     if node.with_ is not None:
         bind_with(query, node.with_)
@@ -123,7 +123,7 @@ def find_target(
             for place, target in enumerate(targets):
                 if target.name == name:
                     if found is not None and not equivalent(targets[found].expression, target.expression):
-                        raise SqlError("42702", f'{clause} "{name}" is ambiguous', position=node.position or None)
+                        raise SqlError("42702", f'{clause} "{name}" is ambiguous', position=node.position)
                     found = place if found is None else found
             if found is not None:
                 return found, targets[found].expression
@@ -131,9 +131,9 @@ def find_target(
     if constant is not None:
         place = saturating_int(constant.value) if constant.kind == "integer" else INT4_MAX + 1
         if not -INT4_MAX - 1 <= place <= INT4_MAX:
-            raise SqlError("42601", f"non-integer constant in {clause}", position=node.position or None)
+            raise SqlError("42601", f"non-integer constant in {clause}", position=node.position)
         if not 1 <= place <= len(targets):
-            raise SqlError("42P10", f"{clause} position {place} is not in select list", position=node.position or None)
+            raise SqlError("42P10", f"{clause} position {place} is not in select list", position=node.position)
         return place - 1, targets[place - 1].expression
     with query.clause(clause):
         value = bind(query, node)
@@ -148,20 +148,13 @@ class SelectBody(Body):
 
     def __init__(self, query: Query, node: ast.Select) -> None:
         super().__init__(query, node)
-        binding = query.binding
         query.locking = node.locking
         self.sources: list[Source] = bind_from(query, node.from_)
         if node.windows:
             bind_window_clause(query, node.windows)
         self.targets = bind_targets(query, node.targets)
-        self.where = None
-        self.having = None
-        if node.where is not None:
-            with query.clause("WHERE"):
-                self.where = to_boolean(binding, bind(query, node.where), "WHERE")
-        if node.having is not None:
-            with query.clause("HAVING"):
-                self.having = to_boolean(binding, bind(query, node.having), "HAVING")
+        self.where = bind_clause(query, node.where, "WHERE") if node.where else None
+        self.having = bind_clause(query, node.having, "HAVING") if node.having else None
         self.order_by = [self._sort_item(item) for item in node.order_by]
         self.keys: list[logical.Expression] = []
         self.sets: tuple[tuple[int, ...], ...] | None = None
@@ -200,15 +193,14 @@ class SelectBody(Body):
                     raise SqlError(
                         "42P10",
                         "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
-                        position=item.key.expression.position or None,
+                        position=item.key.expression.position,
                     )
             return []
         found: list[tuple[int | None, logical.Expression]] = []
         places: list[int] = []
         for node in self.node.distinct:
             place, value = find_target(query, self.targets, node, "DISTINCT ON")
-            if value.type == oids.UNKNOWN:
-                value = coerce(query.binding, value, oids.TEXT, "i")
+            value = unknown_to_text(query.binding, value)
             require_equality(query.binding, value.type, value.position)
             sorted_by = [item.key.expression for item in self.order_by]
             value = next((known for known in sorted_by if equivalent(known, value)), value)
@@ -227,7 +219,7 @@ class SelectBody(Body):
                     raise SqlError(
                         "42P10",
                         "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
-                        position=places[wanted.index(value)] or None,
+                        position=places[wanted.index(value)],
                     )
                 matched.append(value)
             else:
@@ -237,7 +229,7 @@ class SelectBody(Body):
             raise SqlError(
                 "42P10",
                 "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
-                position=left_over or None,
+                position=left_over,
             )
         return found
 
@@ -283,7 +275,9 @@ class SelectBody(Body):
         """Build a plan that applies Sort and DISTINCT ON first, then the set-returning calls."""
         query = self.query
         wanted = [value for _, value in self.distinct_on]
-        keys = _unique_keys([*[item.key for item in self.order_by], *[default_sort_key(query, it) for it in wanted]])
+        keys = unique_sort_keys(
+            [*[item.key for item in self.order_by], *[default_sort_key(query, it) for it in wanted]]
+        )
         made = [(key.expression, query.new_column("sort_key", key.expression)) for key in keys]
 
         def computed(expression: logical.Expression) -> logical.Expression | None:
@@ -346,15 +340,7 @@ class SelectBody(Body):
     def _limited(self, plan: logical.Plan) -> logical.Plan:
         if self.locks:
             plan = logical.LockRows(columns=plan.columns, input=plan, targets=self.locks)
-        if self.count is not None or self.offset is not None:
-            plan = logical.Limit(
-                columns=plan.columns,
-                input=plan,
-                count=self.count,
-                offset=self.offset,
-                with_ties=self.node.with_ties,
-            )
-        return plan
+        return order_and_limit(self, plan, (), self.count, self.offset)
 
     def _limited_output(self, plan: logical.Plan) -> logical.Plan:
         """Compute the select list after LIMIT, unless volatile calls must run for the rows OFFSET skips."""
@@ -366,7 +352,7 @@ class SelectBody(Body):
     def _ordered(self, plan: logical.Plan) -> logical.Plan:
         if not self.order_by:
             return self._limited_output(plan)
-        keys = _unique_keys([item.key for item in self.order_by])
+        keys = unique_sort_keys([item.key for item in self.order_by])
         if all(_is_repeatable(key.expression) for key in keys):
             plan = logical.Sort(columns=plan.columns, input=plan, keys=keys)
             return self._limited_output(plan)
@@ -387,7 +373,7 @@ class SelectBody(Body):
                 keys = tuple(
                     [replace(item.key, expression=reference(plan.columns[item.target or 0])) for item in self.order_by]
                 )
-                plan = logical.Sort(columns=plan.columns, input=plan, keys=_unique_keys(keys))
+                plan = logical.Sort(columns=plan.columns, input=plan, keys=unique_sort_keys(keys))
             return self._limited(plan)
         sort_keys = [item.key for item in self.order_by]
         ordered = [key.expression for key in sort_keys]
@@ -420,7 +406,7 @@ class SelectBody(Body):
             return reference(columns[expressions.index(value)])
 
         keys = tuple([replace(key, expression=computed(key.expression)) for key in sort_keys])
-        made = logical.Sort(columns=made.columns, input=made, keys=_unique_keys(keys))
+        made = logical.Sort(columns=made.columns, input=made, keys=unique_sort_keys(keys))
         if distinct_on is not None:
             made = logical.Distinct(
                 columns=made.columns, input=made, on=self._grouping_keys([computed(value) for value in distinct_on])
@@ -431,15 +417,6 @@ class SelectBody(Body):
         return logical.Project(
             columns=outputs, input=made, expressions=tuple([reference(column) for column in outputs])
         )
-
-
-def _unique_keys(keys: Sequence[logical.SortKey]) -> tuple[logical.SortKey, ...]:
-    """Remove sort keys that repeat an earlier expression, since they cannot affect the order."""
-    result: list[logical.SortKey] = []
-    for key in keys:
-        if not any(key.expression == known.expression for known in result):
-            result.append(key)
-    return tuple(result)
 
 
 def _is_repeatable(expression: logical.Expression) -> bool:
@@ -504,9 +481,7 @@ def bind_limit(query: Query, node: ast.Select) -> tuple[logical.Expression | Non
             bound = to_specific(query.binding, bind(query, expression), oids.INT8, kind)
         for identifier in free_columns(bound):
             if query.binding.owners.get(identifier) is query:
-                raise SqlError(
-                    "42P10", f"argument of {kind} must not contain variables", position=bound.position or None
-                )
+                raise SqlError("42P10", f"argument of {kind} must not contain variables", position=bound.position)
         values.append(bound)
     if node.with_ties and isinstance(node.limit, ast.Constant) and node.limit.kind == "null":
         raise SqlError("2201W", "row count cannot be null in FETCH FIRST ... WITH TIES clause")
@@ -535,7 +510,7 @@ class ValuesBody(Body):
                     raise SqlError(
                         "42601",
                         "VALUES lists must all be the same length",
-                        position=(rows[-1][0].position or None) if rows[-1] else None,
+                        position=rows[-1][0].position if rows[-1] else None,
                     )
         columns = []
         for place in range(len(rows[0])):
@@ -566,7 +541,6 @@ def bind_output_order(query: Query, node: ast.Select, targets: Sequence[Target])
     """
     keys = []
     for item in node.order_by:
-        place, value = None, None
         if node.operation is None:
             from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
 
@@ -590,16 +564,14 @@ def _find_output(
         "invalid UNION/INTERSECT/EXCEPT ORDER BY clause",
         detail="Only result column names can be used, not expressions or functions.",
         hint="Add the expression/function to every SELECT, or move the UNION into a FROM clause.",
-        position=_start(item.expression) or None,
+        position=_start(item.expression),
     )
     expression = item.expression
     if isinstance(expression, ast.ColumnReference) and not any(
         len(expression.names) == 1 and expression.names[0] == target.name for target in targets
     ):
         if len(expression.names) == 1:
-            raise SqlError(
-                "42703", f'column "{expression.names[0]}" does not exist', position=expression.position or None
-            )
+            raise SqlError("42703", f'column "{expression.names[0]}" does not exist', position=expression.position)
         from frontend.sql.binder.scopes import missing_relation
 
         raise missing_relation(query, expression.names[-2], None, expression.position)
@@ -626,7 +598,7 @@ def order_and_limit(
 ) -> logical.Plan:
     """Add Sort and Limit nodes, where needed, to a plan that already produces the output columns."""
     if keys:
-        plan = logical.Sort(columns=plan.columns, input=plan, keys=_unique_keys(keys))
+        plan = logical.Sort(columns=plan.columns, input=plan, keys=unique_sort_keys(keys))
     if count is not None or offset is not None:
         plan = logical.Limit(
             columns=plan.columns, input=plan, count=count, offset=offset, with_ties=body.node.with_ties
@@ -663,15 +635,15 @@ class SetOperationBody(Body):
 
     def _match_columns(self, name: str) -> tuple[logical.Column, ...]:
         binding = self.query.binding
-        lefts, privileges = self.left.targets, self.right.targets
-        if len(lefts) != len(privileges):
+        left_targets, right_targets = self.left.targets, self.right.targets
+        if len(left_targets) != len(right_targets):
             raise SqlError(
                 "42601",
                 f"each {name} query must have the same number of columns",
-                position=(privileges[0].position or None) if privileges else None,
+                position=right_targets[0].position if right_targets else None,
             )
         columns = []
-        for left, right in zip(lefts, privileges, strict=True):
+        for left, right in zip(left_targets, right_targets, strict=True):
             pair = [
                 replace(left.expression, position=left.position or left.expression.position),
                 replace(right.expression, position=right.position or right.expression.position),

@@ -95,7 +95,7 @@ def resolve_operator(
             if left
             else "No operator matches the given name and argument type. You might need to add an explicit type cast."
         )
-        raise SqlError("42883", f"operator does not exist: {signature}", hint=hint, position=position or None)
+        raise SqlError("42883", f"operator does not exist: {signature}", hint=hint, position=position)
     binding.use_operator(result.operator, position)
     return result
 
@@ -117,7 +117,7 @@ def find_operator(
     if chosen is None:
         return None
     if chosen.function == 0:
-        raise SqlError("42883", f"operator is only a shell: {name}", position=position or None)
+        raise SqlError("42883", f"operator is only a shell: {name}", position=position)
     declared = (chosen.left, chosen.right) if left else (chosen.right,)
     actual = (left, right) if left else (right,)
     arguments, result = unify(binding, actual, declared, chosen.result)
@@ -158,7 +158,7 @@ def _best_operator(
             "42725",
             f"operator is not unique: {signature}",
             hint="Could not choose a best candidate operator. You might need to add explicit type casts.",
-            position=position or None,
+            position=position,
         )
     return chosen
 
@@ -300,7 +300,7 @@ def find_function(
 def visible_functions(binding: StatementBinding, names: Sequence[str], position: int) -> list[Proc]:
     """Return the functions that a name can mean. Raise 3F000 for an unknown schema, 42501 without USAGE on it."""
     if len(names) > 1 and names[-2] not in _SYSTEM_SCHEMAS and binding.catalog.schema(names[-2]) is None:
-        raise SqlError("3F000", f'schema "{names[-2]}" does not exist', position=position or None)
+        raise SqlError("3F000", f'schema "{names[-2]}" does not exist', position=position)
     return functions_named(binding.catalog, binding.search_path, names)
 
 
@@ -386,7 +386,7 @@ def missing_function(
         "42883",
         f"function {call_signature(binding, names, given, argument_names)} does not exist",
         hint="No function matches the given name and argument types. You might need to add explicit type casts.",
-        position=position or None,
+        position=position,
     )
 
 
@@ -402,5 +402,5 @@ def ambiguous_function(
         "42725",
         f"function {call_signature(binding, names, given, argument_names)} is not unique",
         hint="Could not choose a best candidate function. You might need to add explicit type casts.",
-        position=position or None,
+        position=position,
     )

@@ -27,6 +27,7 @@ from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import by_number
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import conjunction
 from frontend.types import oids
 from storage.catalog.objects import Policy, Table
 from storage.catalog.references import SEPARATOR, Definition, joined
@@ -132,10 +133,7 @@ def barrier(source: TableSource) -> logical.Expression | None:
 
     It combines the table's policies with the condition of a security barrier view that the statement writes through.
     """
-    parts = tuple([part for part in (policy_condition(source), source.restriction) if part is not None])
-    if len(parts) < 2:
-        return parts[0] if parts else None
-    return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=parts)
+    return conjunction([part for part in (policy_condition(source), source.restriction) if part is not None])
 
 
 def policy_condition(source: TableSource) -> logical.Expression | None:
@@ -175,9 +173,7 @@ def policy_condition(source: TableSource) -> logical.Expression | None:
                 if item.using is not None
             ]
             parts.append(_any_of(alternatives))
-    if len(parts) < 2:
-        return parts[0] if parts else None
-    return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=tuple(parts))
+    return conjunction(parts)
 
 
 # ── new rows ────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import Derived
 from frontend.sql.binder.statement import Query, reference
@@ -416,7 +418,7 @@ class ScopeColumn:
         )
 
 
-class NamespaceItem:
+class NamespaceItem(msgspec.Struct, eq=False):
     """The names under which a FROM item and its columns are visible.
 
     Attributes:
@@ -430,41 +432,17 @@ class NamespaceItem:
         scalar: Whether the item is a scalar function, so that a whole-row reference is the value itself.
     """
 
-    __slots__ = (
-        "columns",
-        "columns_visible",
-        "join",
-        "lateral_ok",
-        "lateral_only",
-        "name",
-        "relation_oid",
-        "relation_visible",
-        "scalar",
-        "schema",
-        "source",
-    )
-
-    def __init__(
-        self,
-        name: str | None,
-        columns: list[ScopeColumn],
-        source: Source | None,
-        *,
-        schema: str | None = None,
-        scalar: bool = False,
-        relation_oid: int = 0,
-    ) -> None:
-        self.name = name
-        self.schema = schema
-        self.columns = columns
-        self.source = source
-        self.join: JoinSource | None = None
-        self.scalar = scalar
-        self.relation_oid = relation_oid
-        self.relation_visible = name is not None
-        self.columns_visible = True
-        self.lateral_only = False
-        self.lateral_ok = True
+    name: str | None
+    columns: list[ScopeColumn]
+    source: Source | None
+    schema: str | None = None
+    join: JoinSource | None = None
+    scalar: bool = False
+    relation_oid: int = 0
+    relation_visible: bool = True
+    columns_visible: bool = True
+    lateral_only: bool = False
+    lateral_ok: bool = True
 
 
 def find_column(query: Query, name: str, position: int) -> logical.Expression | None:
@@ -482,7 +460,7 @@ def find_column(query: Query, name: str, position: int) -> logical.Expression | 
             for column in item.columns:
                 if column.name == name:
                     if found is not None:
-                        raise SqlError("42702", f'column reference "{name}" is ambiguous', position=position or None)
+                        raise SqlError("42702", f'column reference "{name}" is ambiguous', position=position)
                     found, found_in = column, item
         if found is not None and found_in is not None:
             _check_lateral(found_in, position)
@@ -495,9 +473,7 @@ def find_column(query: Query, name: str, position: int) -> logical.Expression | 
                     candidate = system_column(item, name, position)
                     if candidate is not None:
                         if system is not None:
-                            raise SqlError(
-                                "42702", f'column reference "{name}" is ambiguous', position=position or None
-                            )
+                            raise SqlError("42702", f'column reference "{name}" is ambiguous', position=position)
                         system = candidate
             if system is not None:
                 return system
@@ -546,7 +522,7 @@ def _check_lateral(item: NamespaceItem, position: int) -> None:
             "42P10",
             f'invalid reference to FROM-clause entry for table "{item.name}"',
             detail="The combining JOIN type must be INNER or LEFT for a LATERAL reference.",
-            position=position or None,
+            position=position,
         )
 
 
@@ -556,7 +532,7 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         return None
     if item.source is not None and name != "tableoid" and item.source.query.kind == "MERGE WHEN":
         message = f'cannot use system column "{name}" in MERGE WHEN condition'
-        raise SqlError("42P10", message, position=position or None)
+        raise SqlError("42P10", message, position=position)
     if item.source is not None and item.source.privileges is not None:
         item.source.privileges.select(SYSTEM_COLUMNS[name][0])
     if name == "tableoid" and item.source is not None and item.source.written_partition is not None:
@@ -571,7 +547,7 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         raise not_written_yet(name, position)
     if isinstance(item.source, VirtualSource) and item.source.relation.is_table:
         if name == "ctid":
-            raise unsupported("system column ctid of a system catalog or a sequence", position=position or None)
+            raise unsupported("system column ctid of a system catalog or a sequence", position=position)
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         if item.source.is_partitioned:
@@ -582,13 +558,13 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
             return reference(item.source.xmax, position)
         raise not_written_yet(name, position)
     if isinstance(item.source, RowSource) and item.source.query.kind == "POLICY":
-        raise unsupported(f"system column {name} of a policy's row", position=position or None)
+        raise unsupported(f"system column {name} of a policy's row", position=position)
     return None
 
 
 def not_written_yet(name: str, position: int) -> SqlError:
     """Build the 0A000 error for a system column whose value is not known until COMMIT."""
-    return unsupported(f"system column {name} of a row that the statement writes", position=position or None)
+    return unsupported(f"system column {name} of a row that the statement writes", position=position)
 
 
 def find_item(query: Query, schema: str | None, name: str, position: int) -> tuple[NamespaceItem, Query] | None:
@@ -605,7 +581,7 @@ def find_item(query: Query, schema: str | None, name: str, position: int) -> tup
             if item.name != name or (schema is not None and item.schema != schema):
                 continue
             if found is not None:
-                raise SqlError("42P09", f'table reference "{name}" is ambiguous', position=position or None)
+                raise SqlError("42P09", f'table reference "{name}" is ambiguous', position=position)
             found = item
         if found is not None:
             _check_lateral(found, position)
@@ -620,7 +596,7 @@ def item_column(item: NamespaceItem, name: str, position: int) -> logical.Expres
     for column in item.columns:
         if column.name == name:
             if found is not None:
-                raise SqlError("42702", f'column reference "{name}" is ambiguous', position=position or None)
+                raise SqlError("42702", f'column reference "{name}" is ambiguous', position=position)
             found = column
     if found is not None:
         return found.reference(position)
@@ -693,14 +669,10 @@ def missing_column(query: Query, name: str, relation: str | None, position: int)
         message = f"column {relation}.{name} does not exist"
     else:
         message = f'column "{name}" does not exist'
-    hint = detail = None
-    guesses = _similar_columns(query, name, relation)
-    if guesses is not None:
-        hint, detail = guesses
-    return SqlError("42703", message, position=position or None, hint=hint, detail=detail)
+    return SqlError("42703", message, position=position, hint=_similar_columns(query, name, relation))
 
 
-def _similar_columns(query: Query, name: str, relation: str | None) -> tuple[str | None, str | None] | None:
+def _similar_columns(query: Query, name: str, relation: str | None) -> str | None:
     best: list[tuple[str, str]] = []
     distance_max = 3
     level: Query | None = query
@@ -719,16 +691,8 @@ def _similar_columns(query: Query, name: str, relation: str | None) -> tuple[str
                     best, distance_max = [], distance
                 best.append((item.name, column.name))
         level = level.parent
-    if len(best) == 1:
-        return f'Perhaps you meant to reference the column "{best[0][0]}.{best[0][1]}".', None
-    if len(best) == 2:
-        first, second = best
-        return (
-            f'Perhaps you meant to reference the column "{first[0]}.{first[1]}" '
-            f'or the column "{second[0]}.{second[1]}".',
-            None,
-        )
-    return None
+    guesses = " or ".join([f'the column "{table}.{column}"' for table, column in best])
+    return f"Perhaps you meant to reference {guesses}." if len(best) in (1, 2) else None
 
 
 def _distance(source: str, target: str) -> int:
@@ -767,7 +731,7 @@ def missing_relation(query: Query, name: str, schema: str | None, position: int)
                 f'invalid reference to FROM-clause entry for table "{name}"',
                 detail=detail,
                 hint=hint,
-                position=position or None,
+                position=position,
             )
         level = level.parent
-    return SqlError("42P01", f'missing FROM-clause entry for table "{name}"', position=position or None)
+    return SqlError("42P01", f'missing FROM-clause entry for table "{name}"', position=position)

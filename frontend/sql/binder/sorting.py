@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.coercion import unknown_to_text
 from frontend.sql.binder.collations import key_collator
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.operations import require_ordering
@@ -13,7 +13,6 @@ from frontend.sql.binder.resolution import resolve_operator
 from frontend.sql.binder.statement import Query
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
-from frontend.types import oids
 
 
 def make_sort_key(query: Query, value: logical.Expression, item: ast.SortItem) -> logical.SortKey:
@@ -21,8 +20,7 @@ def make_sort_key(query: Query, value: logical.Expression, item: ast.SortItem) -
 
     Raises 42883 if the type has no ordering.
     """
-    if value.type == oids.UNKNOWN:
-        value = coerce(query.binding, value, oids.TEXT, "i")
+    value = unknown_to_text(query.binding, value)
     descending = item.descending
     if item.using is not None:
         descending = _is_descending(query, value, item.using)
@@ -47,22 +45,26 @@ def _is_descending(query: Query, value: logical.Expression, using: ast.OperatorN
     """
     resolve_operator(query.binding, using.name, value.type, value.type, using.position, using.schema)
     if using.name in ("*<", "*>"):
-        raise unsupported(f"ORDER BY ... USING {using.name}", position=using.position or None)
+        raise unsupported(f"ORDER BY ... USING {using.name}", position=using.position)
     if using.name not in ("<", ">", "~<~", "~>~"):
         raise SqlError(
             "42809",
             f"operator {using.name} is not a valid ordering operator",
             hint='Ordering operators must be "<" or ">" members of btree operator families.',
-            position=using.position or None,
+            position=using.position,
         )
     return ">" in using.name
 
 
+def unique_sort_keys(keys: Sequence[logical.SortKey]) -> tuple[logical.SortKey, ...]:
+    """Drop the keys that repeat an earlier expression, because they cannot affect the order."""
+    result: list[logical.SortKey] = []
+    for key in keys:
+        if not any(key.expression == known.expression for known in result):
+            result.append(key)
+    return tuple(result)
+
+
 def bind_sort_items(query: Query, items: Sequence[ast.SortItem]) -> tuple[logical.SortKey, ...]:
     """Bind the ORDER BY of a call or window by SQL99 rules: expressions, not output names or numbers."""
-    keys: list[logical.SortKey] = []
-    for item in items:
-        key = make_sort_key(query, bind(query, item.expression), item)
-        if not any(key.expression == other.expression for other in keys):
-            keys.append(key)
-    return tuple(keys)
+    return unique_sort_keys([make_sort_key(query, bind(query, item.expression), item) for item in items])

@@ -492,7 +492,7 @@ class StatementBinding:
                 "42P08",
                 f"inconsistent types deduced for parameter ${reference.number}",
                 detail=f"{self.types.name(known)} versus {self.types.name(target)}",
-                position=reference.position or None,
+                position=reference.position,
             )
         return replace(reference, type=target, typmod=typmod)
 
@@ -516,7 +516,7 @@ class StatementBinding:
                     and self.parameters[item.number - 1] != oids.TEXT
                 ):
                     message = f"could not determine data type of parameter ${item.number}"
-                    raise SqlError("42P08", message, position=item.position or None)
+                    raise SqlError("42P08", message, position=item.position)
         return tuple(self.parameters)
 
 

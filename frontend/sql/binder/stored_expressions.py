@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import SqlError
-from frontend.sql.binder.coercion import coerce, coerce_to, to_boolean
+from frontend.sql.binder.coercion import coerce_to, to_boolean, unknown_to_text
 from frontend.sql.binder.collations import Derived, derive
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import NamespaceItem, RowSource, ScopeColumn
@@ -46,7 +46,6 @@ class BoundExpression:
     """A bound default, constraint or other stored expression of a table.
 
     Attributes:
-        column_ids: The column id for each attribute number of the table.
         columns_used: The attribute numbers that the expression references, in ascending order.
         relations: OIDs of the sequences and other relations named by regclass constants.
         functions: The pg_proc OIDs of the functions that it calls.
@@ -54,7 +53,6 @@ class BoundExpression:
     """
 
     expression: logical.Expression
-    column_ids: Mapping[int, int]
     columns_used: tuple[int, ...]
     relations: tuple[int, ...]
     functions: Set[int]
@@ -109,10 +107,8 @@ def bind_in_row(
     if query.set_returning:
         raise SqlError("0A000", "set-returning functions are not allowed here")
     if target is not None:
-        value = assign(binding, value, *target, what="expression" if kind != "DEFAULT" else "default")
-    elif value.type == oids.UNKNOWN:
-        value = coerce(binding, value, oids.TEXT, "i")
-    return value
+        return assign(binding, value, *target, what="expression" if kind != "DEFAULT" else "default")
+    return unknown_to_text(binding, value)
 
 
 def assign(
@@ -132,7 +128,7 @@ def assign(
             "42804",
             f'column "{column}" is of type {types.name(type_oid)} but {subject} is of type {types.name(value.type)}',
             hint="You will need to rewrite or cast the expression.",
-            position=value.position or None,
+            position=value.position,
             routine="transformAssignedExpr" if what == "expression" else "cookDefault",
         )
     return result
@@ -146,15 +142,13 @@ def bind_expression(
     kind: ExpressionKind,
     *,
     table: Table | None = None,
-    column_ids: Mapping[int, int] | None = None,
     target: tuple[str, int, int] | None = None,
     system: SystemRelations | None = None,
 ) -> BoundExpression:
     """Bind and validate a default, CHECK, generation expression, index key or predicate for DDL.
 
     Args:
-        table: The table whose columns the expression may reference (except in DEFAULT).
-        column_ids: Column ids by attribute number. The default is the attribute numbers themselves.
+        table: The table whose columns the expression may reference (except in DEFAULT). Their ids are their numbers.
         target: The (column name, type, typmod) that the value is assigned to.
 
     Raises:
@@ -164,7 +158,7 @@ def bind_expression(
     binding = StatementBinding(catalog, search_path, system or NoSystemRelations(), context)
     binding.view_depth = int(search_path is STORED_PATH)
     columns = () if table is None else table.columns
-    ids = column_ids if column_ids is not None else {column.number: column.number for column in columns}
+    ids = {column.number: column.number for column in columns}
     for _ in range(max(ids.values(), default=0)):
         binding.new_id()
     query = Query(binding)
@@ -173,23 +167,17 @@ def bind_expression(
         query.namespace.append(row_namespace(query, table.name, columns, ids, schema, table))
     expression = bind_in_row(query, node, kind, target)
     if binding.parameters:
-        raise SqlError("42P02", "there is no parameter $1", position=node.position or None)
+        raise SqlError("42P02", "there is no parameter $1", position=node.position)
     _check_volatility(expression, kind)
     binding.check_literals()
-    numbers = {identifier: number for number, identifier in ids.items()}
-    used = {numbers[item.id] for item in walk(expression) if isinstance(item, logical.ColumnRef) and item.id in numbers}
+    used = {item.id for item in walk(expression) if isinstance(item, logical.ColumnRef) and item.id in ids}
     relations = {
         item.value
         for item in walk(expression)
         if isinstance(item, logical.Constant) and item.type == oids.REGCLASS and item.value is not None
     }
     return BoundExpression(
-        expression,
-        dict(ids),
-        tuple(sorted(used)),
-        tuple(sorted(relations)),
-        binding.functions,
-        derive(binding, expression).oid,
+        expression, tuple(sorted(used)), tuple(sorted(relations)), binding.functions, derive(binding, expression).oid
     )
 
 

@@ -102,7 +102,7 @@ def expand_star(query: Query, node: ast.ColumnReference) -> list[tuple[str, logi
         return [(column.name, column.reference(node.position)) for column in found[0].columns]
     items = [item for item in query.namespace if item.columns_visible and not item.lateral_only]
     if not items:
-        raise SqlError("42601", "SELECT * with no tables specified is not valid", position=node.position or None)
+        raise SqlError("42601", "SELECT * with no tables specified is not valid", position=node.position)
     return [(column.name, column.reference(node.position)) for item in items for column in item.columns]
 
 
@@ -113,11 +113,11 @@ def expand_row(query: Query, node: ast.FieldSelection) -> list[tuple[str, logica
     shape = types.shape_of(operand, query.binding.shapes)
     if shape is None:
         if operand.type == oids.RECORD:
-            raise SqlError("42809", "record type has not been registered", position=node.position or None)
+            raise SqlError("42809", "record type has not been registered", position=node.position)
         raise SqlError(
             "42809",
             f"type {types.name(operand.type)} is not composite",
-            position=node.position or operand.position or None,
+            position=node.position or operand.position,
         )
     for place in range(len(shape)):
         query.binding.use_field(operand.type, place)

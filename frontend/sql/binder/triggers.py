@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING
 
-from frontend.sql.binder.coercion import to_boolean
-from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, row_namespace
 from frontend.sql.binder.write_targets import any_constraints, bind_write_target, by_number, default_value, new_row_ids
@@ -85,8 +84,7 @@ def bind_condition(
     old_ids, new_ids = new_row_ids(query, table), new_row_ids(query, table)
     for name, ids in (("old", old_ids), ("new", new_ids)):
         query.namespace.append(row_namespace(query, name, table.columns, by_number(table, ids), None, table))
-    with query.clause("trigger WHEN"):
-        return to_boolean(binding, bind(query, node), "WHEN"), old_ids, new_ids
+    return bind_clause(query, node, "trigger WHEN", "WHEN"), old_ids, new_ids
 
 
 def _actions_call_routines(binding: StatementBinding, parent: Table) -> bool:

@@ -186,6 +186,12 @@ class Types:
         """Return the array type for an element type, or 0 if there is none."""
         return self.fact(oid).array
 
+    def require_array(self, oid: int, position: int = 0) -> int:
+        """Return the array type whose elements have the type `oid`. Raise 42704 if there is none."""
+        if array := self.array(oid):
+            return array
+        raise SqlError("42704", f"could not find array type for data type {self.name(oid)}", position=position)
+
     def range_type(self, oid: int) -> RangeType | None:
         """Return the description of a range type, or None for other types."""
         record = self._catalog.user_type(oid)
@@ -345,27 +351,21 @@ class Types:
         oid = self.lookup(node.names, search_path)
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
-            raise unsupported(f'the type "{written}" of the system catalog', position=node.position or None)
+            raise unsupported(f'the type "{written}" of the system catalog', position=node.position)
         if oid is None and node.names[-1] == "ltxtquery" and "ltree" in self._catalog.extensions:
-            raise unsupported(f"the type {node.names[-1]}", position=node.position or None)
+            raise unsupported(f"the type {node.names[-1]}", position=node.position)
         if oid is None and node.names[-1] == "sparsevec" and "vector" in self._catalog.extensions:
-            raise unsupported("the type sparsevec", position=node.position or None, hint="Use vector or halfvec.")
+            raise unsupported("the type sparsevec", position=node.position, hint="Use vector or halfvec.")
         if oid is None:
-            raise SqlError("42704", f'type "{written}" does not exist', position=node.position or None)
+            raise SqlError("42704", f'type "{written}" does not exist', position=node.position)
         if node.setof:
-            raise SqlError("42601", "type modifier cannot be SETOF here", position=node.position or None)
+            raise SqlError("42601", "type modifier cannot be SETOF here", position=node.position)
         typmod = self.modifier(oid, node)
         if node.dimensions:
-            array = self.array(oid)
-            if self.element(oid) and type_oids.is_user_type(oid) and not array:
-                raise unsupported("an array of a domain over an array", position=node.position or None)
-            if self.element(oid) and self.fact(oid).length == -1:
-                array = oid  # an array of arrays is the same type
-            if not array:
-                raise SqlError(
-                    "42704", f"could not find array type for data type {self.name(oid)}", position=node.position or None
-                )
-            return array, typmod
+            if self.element(oid) and type_oids.is_user_type(oid) and not self.array(oid):
+                raise unsupported("an array of a domain over an array", position=node.position)
+            if not (self.element(oid) and self.fact(oid).length == -1):  # an array of arrays is the same type
+                oid = self.require_array(oid, node.position)
         return oid, typmod
 
     def relation_fields(self, names: Sequence[str], search_path: Sequence[str]) -> tuple[logical.Column, ...]:
@@ -404,13 +404,13 @@ class Types:
                 words.append(modifier.names[0])
             else:
                 raise SqlError(
-                    "42601", "type modifiers must be simple constants or identifiers", position=node.position or None
+                    "42601", "type modifiers must be simple constants or identifiers", position=node.position
                 )
         if not self.fact(oid).has_modifier:
             raise SqlError(
                 "42601",
                 f'type modifier is not allowed for type "{self.name(oid)}"',
-                position=node.position or None,
+                position=node.position,
             )
         if oid == oids.INTERVAL:
             precision = min(integer_modifier(words[0]), 6)
@@ -474,6 +474,6 @@ def _interval_typmod(node: ast.TypeName) -> int:
     if node.modifiers:
         modifier = node.modifiers[0]
         if not isinstance(modifier, ast.Constant):
-            raise SqlError("22023", "invalid INTERVAL type modifier", position=node.position or None)
+            raise SqlError("22023", "invalid INTERVAL type modifier", position=node.position)
         precision = min(integer_modifier(modifier.value), 6)
     return mask << 16 | precision

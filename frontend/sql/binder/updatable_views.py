@@ -24,6 +24,7 @@ from frontend.sql.binder.write_targets import as_written, new_row_ids
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
+from frontend.sql.plan.walk import conjunction
 from storage.catalog.objects import Table, View
 
 MakeItem = Callable[[Table, str, RequiredPrivileges], NamespaceItem]
@@ -165,7 +166,7 @@ def view_target(
                 if command != "DELETE" and (is_checked or view.check_option):
                     again = to_boolean(binding, bind(query, select.where), "WHERE")  # with subqueries of its own
                     checks += (logical.ViewCheck(condition=again, view=view.name),)
-            condition = where if condition is None else _both(condition, where)
+            condition = where if condition is None else conjunction((condition, where))
     for count, now, what in zip(
         calls,
         (len(query.aggregates), len(query.windows), len(query.set_returning)),
@@ -216,10 +217,6 @@ def require_checkable(binding: StatementBinding, view: View) -> None:
         if error.message == _not_updatable(view, "UPDATE", "").message:
             message = "WITH CHECK OPTION is supported only on automatically updatable views"
             raise SqlError("0A000", message, hint=error.detail) from None
-
-
-def _both(left: logical.Expression, right: logical.Expression) -> logical.Expression:
-    return logical.BooleanOperation(type=left.type, operator="and", arguments=(left, right))
 
 
 def as_named_table(table: Table, view: View, written: WrittenView) -> Table:

@@ -105,7 +105,7 @@ def variable_or_column(
             "42702",
             f'column reference "{".".join(names)}" is ambiguous',
             detail="It could refer to either a PL/pgSQL variable or a table column.",
-            position=node.position or None,
+            position=node.position,
         )
     return column
 

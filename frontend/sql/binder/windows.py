@@ -7,11 +7,10 @@ from typing import Literal
 
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
-from frontend.sql.binder.calls import bind_filter
 from frontend.sql.binder.clauses import LATERAL_HINT, check_window
-from frontend.sql.binder.coercion import can_coerce, coerce, to_specific
+from frontend.sql.binder.coercion import can_coerce, coerce, to_specific, unknown_to_text
 from frontend.sql.binder.collations import inherit, input_collation, with_collation
-from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.expressions import bind, bind_clause
 from frontend.sql.binder.operations import apply_operator, require_equality, signature
 from frontend.sql.binder.resolution import find_operator
 from frontend.sql.binder.sorting import bind_sort_items
@@ -44,7 +43,7 @@ def bind_window_call(
 ) -> logical.Expression:
     """Register `f(…) OVER …` with its window and return a reference to its result column."""
     assert node.over is not None
-    position = node.position or None
+    position = node.position
     if node.distinct:
         raise SqlError("0A000", "DISTINCT is not implemented for window functions", position=position)
     if node.order_by:
@@ -52,15 +51,15 @@ def bind_window_call(
     if node.filter is not None and proc.kind != "a":
         raise SqlError("0A000", "FILTER is not implemented for non-aggregate window functions", position=position)
     check_window(query, node.position)
-    condition = bind_filter(query, node)
+    condition = bind_clause(query, node.filter, "FILTER") if node.filter else None
     computed = {column.id for window in query.windows for _, column in window.calls}
     sets = {column.id: call.position for call, column in query.set_returning}
     for item in walk((tuple(arguments), condition)):
         if isinstance(item, logical.ColumnRef) and item.id in sets:
             what = "window function calls cannot contain set-returning function calls"
-            raise SqlError("0A000", what, hint=LATERAL_HINT, position=sets[item.id] or None)
+            raise SqlError("0A000", what, hint=LATERAL_HINT, position=sets[item.id])
         if isinstance(item, logical.ColumnRef) and item.id in computed:
-            raise SqlError("42P20", "window function calls cannot be nested", position=item.position or None)
+            raise SqlError("42P20", "window function calls cannot be nested", position=item.position)
     window = _window_for(query, node.over)
     call = logical.WindowCall(
         proc_oid=proc.oid,
@@ -88,7 +87,7 @@ def _window_for(query: Query, over: ast.WindowDefinition) -> WindowSpecification
                 specification = definition
                 break
         else:
-            raise SqlError("42704", f'window "{over.name}" does not exist', position=over.position or None)
+            raise SqlError("42704", f'window "{over.name}" does not exist', position=over.position)
     else:
         specification = bind_window_definition(query, over)
     for known in query.windows:
@@ -106,9 +105,7 @@ def bind_window_clause(query: Query, definitions: Sequence[ast.WindowDefinition]
     """Bind the WINDOW clause. Each definition may refer to earlier ones."""
     for definition in definitions:
         if any(known.name == definition.name for known in query.window_definitions):
-            raise SqlError(
-                "42P20", f'window "{definition.name}" is already defined', position=definition.position or None
-            )
+            raise SqlError("42P20", f'window "{definition.name}" is already defined', position=definition.position)
         specification = bind_window_definition(query, definition)
         specification.name = definition.name
         query.window_definitions.append(specification)
@@ -121,9 +118,7 @@ def bind_window_definition(query: Query, node: ast.WindowDefinition) -> WindowSp
     with query.clause("window PARTITION BY"):
         partition: list[logical.Expression] = []
         for item in node.partition_by:
-            value = bind(query, item)
-            if value.type == oids.UNKNOWN:
-                value = coerce(binding, value, oids.TEXT, "i")
+            value = unknown_to_text(binding, bind(query, item))
             require_equality(binding, value.type, value.position)
             if value not in partition:
                 partition.append(value)
@@ -144,7 +139,7 @@ def bind_window_definition(query: Query, node: ast.WindowDefinition) -> WindowSp
 def _referenced(query: Query, node: ast.WindowDefinition) -> WindowSpecification | None:
     if node.reference is None:
         return None
-    position = node.position or None
+    position = node.position
     base = next((item for item in query.window_definitions if item.name == node.reference), None)
     if base is None:
         raise SqlError("42704", f'window "{node.reference}" does not exist', position=position)
@@ -171,7 +166,7 @@ def _bind_frame(
     end = node.end if node.end is not None else ast.FrameBound(kind="current row")
     has_offset = node.start.offset is not None or end.offset is not None
     if node.mode == "groups" and not order_by:
-        raise SqlError("42P20", "GROUPS mode requires an ORDER BY clause", position=window.position or None)
+        raise SqlError("42P20", "GROUPS mode requires an ORDER BY clause", position=window.position)
     frame = logical.WindowFrame(
         mode=node.mode,
         start=(_BOUNDS[node.start.kind], None),
@@ -198,9 +193,7 @@ def _row_offset(query: Query, mode: str, node: ast.Expression | None) -> logical
 
 def _refuse_variables(query: Query, value: logical.Expression, mode: str) -> None:
     if any(query.binding.owners.get(identifier) is query for identifier in free_columns(value)):
-        raise SqlError(
-            "42P10", f"argument of {mode.upper()} must not contain variables", position=value.position or None
-        )
+        raise SqlError("42P10", f"argument of {mode.upper()} must not contain variables", position=value.position)
 
 
 def _range_offsets(
@@ -220,7 +213,7 @@ def _range_offsets(
         raise SqlError(
             "42P20",
             "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column",
-            position=window.position or None,
+            position=window.position,
         )
     key = order_by[0]
     sort_type = key.expression.type
@@ -248,7 +241,7 @@ def _range_offsets(
                 "RANGE with offset PRECEDING/FOLLOWING is not supported for column type "
                 f"{binding.types.name(sort_type)} and offset type {binding.types.name(value.type)}",
                 hint="Cast the offset value to an appropriate type.",
-                position=value.position or None,
+                position=value.position,
             )
         _refuse_variables(query, value, "range")
         bounds.append(coerce(binding, value, offset_type, "i"))

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from frontend.access.privileges import denied, object_kind
 from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.from_items import find_relation
+from frontend.sql.binder.from_items import cannot_open_index, find_relation
 from frontend.sql.binder.operations import call_by_name, make_operator
 from frontend.sql.binder.partitions import bind_keys, use_subtree
 from frontend.sql.binder.scopes import Source, TableSource
@@ -47,18 +47,12 @@ def find_target(binding: StatementBinding, node: ast.RelationName, operation: st
     if isinstance(relation, Table):
         binding.use_relation(relation.oid, relation.version)
         return relation, schema
-    position = node.position or None
     if isinstance(relation, View):
         return relation, schema
     if isinstance(relation, Sequence):
         raise SqlError("42809", f'cannot change sequence "{relation.name}"')
     if isinstance(relation, Index):
-        raise SqlError(
-            "42809",
-            f'cannot open relation "{relation.name}"',
-            detail="This operation is not supported for indexes.",
-            position=position,
-        )
+        raise cannot_open_index(relation.name, node.position)
     if not binding.context.principal.is_superuser:
         raise denied(object_kind(relation), relation.name)
     raise unsupported(f'writing to the system catalog "{relation.name}"')

@@ -26,8 +26,7 @@ from frontend.sql.plan.physical import (
     VirtualPath,
     recheck_conditions,
 )
-from frontend.sql.plan.walk import conjuncts
-from frontend.sql.planner.access_paths import conjunction
+from frontend.sql.plan.walk import conjunction, conjuncts
 from frontend.sql.planner.optimizer import Planner
 from frontend.sql.planner.partitions import expanded
 from frontend.types.pg_type import pg_type_rows

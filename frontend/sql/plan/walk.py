@@ -24,6 +24,7 @@ from typing import Any, TypeVar
 from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import NODE_CLASSES, replace
+from frontend.types import oids
 
 Node = TypeVar("Node")
 
@@ -259,6 +260,22 @@ def conjuncts(condition: logical.Expression | None) -> list[logical.Expression]:
     if isinstance(condition, logical.BooleanOperation) and condition.operator == "and":
         return [part for argument in condition.arguments for part in conjuncts(argument)]
     return [condition]
+
+
+def conjunction(parts: Sequence[logical.Expression]) -> logical.Expression | None:
+    """Return the AND of `parts`, or None if there are none."""
+    if not parts:
+        return None
+    if len(parts) == 1:
+        return parts[0]
+    return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=tuple(parts))
+
+
+def plans_in(plan: logical.Plan) -> Iterator[logical.Plan]:
+    """Yield a plan and all the nodes below it, without entering subqueries."""
+    yield plan
+    for source in inputs_of(plan):
+        yield from plans_in(source)
 
 
 def without_collate(node: Node) -> Node:

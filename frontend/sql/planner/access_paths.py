@@ -28,7 +28,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
-from frontend.sql.plan.walk import conjuncts
+from frontend.sql.plan.walk import conjunction, conjuncts
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.probes import Probes
 from frontend.types import oids
@@ -123,15 +123,6 @@ class KeyShape:
     unique: bool
     nulls_distinct: bool
     predicate: tuple[logical.Expression, ...]
-
-
-def conjunction(parts: Sequence[logical.Expression]) -> logical.Expression | None:
-    """Return the AND of `parts`, or None if there are none."""
-    if not parts:
-        return None
-    if len(parts) == 1:
-        return parts[0]
-    return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=tuple(parts))
 
 
 def filtered(plan: logical.Plan, conditions: Sequence[logical.Expression]) -> logical.Plan:

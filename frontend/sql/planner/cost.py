@@ -33,7 +33,7 @@ from frontend.sql.plan.physical import (
     PresortedWindow,
     VirtualPath,
 )
-from frontend.sql.plan.walk import conjuncts, produced_columns, references
+from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import (
     BOTH_SHARE,
     DISTINCT_DEFAULT,
@@ -44,7 +44,6 @@ from frontend.sql.planner.access_paths import (
     SEEK_COST,
     KeyShape,
     SelectivityEstimator,
-    conjunction,
     has_subquery,
     is_category,
     shapes,

@@ -95,7 +95,7 @@ def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
     inside = list(walk.walk(barrier))
     own = {_origin(item) for item in inside if isinstance(item, logical.Expression)}
     hidden = _provided(barrier.input)
-    filters = [item for item in _levels(barrier) if isinstance(item, logical.Filter)]
+    filters = [item for item in walk.plans_in(barrier) if isinstance(item, logical.Filter)]
     guards = [part for item in filters for part in walk.conjuncts(item.condition)]
     answered = [part for node in walk.walk(planned) if isinstance(node, AccessPath) for part in node.conditions]
     guards = [guard for guard in guards if guard not in answered]  # An equal WITH CHECK comes much later.
@@ -105,12 +105,6 @@ def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
         for item in walk.walk_local(expression):
             leaks = may_leak(item) and _origin(item) not in own and not isinstance(item, walk.SUBQUERIES)
             _require(not (leaks and walk.free_columns(item) & hidden), "a condition has passed a security barrier")
-
-
-def _levels(plan: logical.Plan) -> Iterator[logical.Plan]:
-    yield plan
-    for source in walk.inputs_of(plan):
-        yield from _levels(source)
 
 
 def _provided(node: object) -> set[int]:

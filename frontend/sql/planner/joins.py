@@ -24,8 +24,8 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable, is_plain_equality
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import AccessPath, HashJoin, NestedLoop
-from frontend.sql.plan.walk import conjuncts, produced_columns, references
-from frontend.sql.planner.access_paths import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
+from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
+from frontend.sql.planner.access_paths import SEEK_COST, candidates, filtered, shapes, stripped
 from frontend.sql.planner.cost import Estimates, fixed_columns, reference_to
 from frontend.sql.planner.equivalence_classes import implied, independent, separates_equal_values
 from storage.catalog.catalog import Catalog

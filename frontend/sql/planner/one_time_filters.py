@@ -10,7 +10,7 @@ from typing import Any
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import HashJoin, NestedLoop, OneTimeFilter
-from frontend.sql.planner.access_paths import conjunction
+from frontend.sql.plan.walk import conjunction
 from frontend.sql.planner.subqueries import split
 
 

@@ -31,14 +31,13 @@ from frontend.sql.plan.physical import (
     PresortedSort,
     PresortedWindow,
 )
-from frontend.sql.plan.walk import conjuncts, produced_columns, references
+from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
 from frontend.sql.planner import invariants
 from frontend.sql.planner.access_paths import (
     ENTRY_COST,
     ROW_COST,
     Candidate,
     candidates,
-    conjunction,
     filtered,
     implies_index_predicate,
     ordered_path,

@@ -15,7 +15,7 @@ Each rewrite is a function from plan to plan. Column ids are preserved, so the n
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from frontend.builtin import registry
 from frontend.errors import SqlError
@@ -26,8 +26,8 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.walk import conjuncts, produced_columns, references
-from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
+from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
+from frontend.sql.planner.access_paths import filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
@@ -592,16 +592,11 @@ def _sides_of_or(joining: Sequence[logical.Expression], side: logical.Plan) -> l
         if not all(arms) or not ENABLED.or_side_conditions:
             continue
         implied = _simplified(replace(condition, arguments=tuple([conjunction(arm) or TRUE for arm in arms])))
-        if not any(isinstance(item, logical.Filter) and implied in conjuncts(item.condition) for item in _below(side)):
+        if not any(
+            isinstance(item, logical.Filter) and implied in conjuncts(item.condition) for item in walk.plans_in(side)
+        ):
             found.append(implied)
     return found
-
-
-def _below(plan: logical.Plan) -> Iterator[logical.Plan]:
-    """Yield the nodes of a plan, excluding those of subqueries in expressions."""
-    yield plan
-    for source in walk.inputs_of(plan):
-        yield from _below(source)
 
 
 def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Expression]) -> logical.Plan:

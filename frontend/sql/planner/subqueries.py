@@ -12,8 +12,8 @@ from typing import Literal
 
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.walk import conjuncts, produced_columns, references
-from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
+from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
+from frontend.sql.planner.access_paths import filtered, has_subquery
 from frontend.sql.planner.nullability import never_null
 from frontend.types import oids
 from storage.optimizations import ENABLED

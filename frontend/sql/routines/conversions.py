@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.sql.binder.assignments import assign_part
-from frontend.sql.binder.coercion import coerce, coerce_to
+from frontend.sql.binder.coercion import coerce, coerce_to, unknown_to_text
 from frontend.sql.binder.collations import derive, field_collations
 from frontend.sql.binder.expressions import bind_index, field_at
 from frontend.sql.binder.types import Types
@@ -74,17 +74,12 @@ def _through_text(query: Query, value: logical.Expression, target: int) -> logic
 
 def as_text(query: Query, value: logical.Expression) -> logical.Expression:
     """Convert a value to text with its type's output function, as RAISE does."""
-    return _through_text(query, typed(query, value), oids.TEXT)
-
-
-def typed(query: Query, value: logical.Expression) -> logical.Expression:
-    """Return the value, as text if it is an untyped literal."""
-    return coerce(query.binding, value, oids.TEXT, "i") if value.type == oids.UNKNOWN else value
+    return _through_text(query, unknown_to_text(query.binding, value), oids.TEXT)
 
 
 def with_type(query: Query, value: logical.Expression) -> logical.Expression:
     """Wrap a value in a record with the single field f1, so that it carries its type at run time."""
-    return logical.RowConstructor(type=oids.RECORD, fields=(typed(query, value),), names=("f1",))
+    return logical.RowConstructor(type=oids.RECORD, fields=(unknown_to_text(query.binding, value),), names=("f1",))
 
 
 def field_values(query: Query, row: logical.Expression) -> list[logical.Expression]:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
+from frontend.sql.binder.coercion import unknown_to_text
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.compiler.codegen import Binding, Function, Module
@@ -548,7 +549,7 @@ class _Compiler:
         """Prepare the expression of RETURN for `returned`. A scalar that needs a cast is wrapped by `with_type`."""
         types = query.binding.types
         if not self.is_row:
-            value = conversions.typed(query, value)
+            value = unknown_to_text(query.binding, value)
             return value if value.type == self.types.result else conversions.with_type(query, value)
         if value != conversions.NULL and not types.is_row(value.type):
             raise SqlError("42804", "cannot return non-composite value from function returning composite type")

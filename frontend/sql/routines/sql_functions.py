@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql import binder
-from frontend.sql.binder.coercion import can_coerce, coerce_to
+from frontend.sql.binder.coercion import can_coerce, coerce_to, unknown_to_text
 from frontend.sql.binder.definitions import stored_tree
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.types import Types
@@ -114,7 +114,7 @@ def _row(
 ) -> logical.Expression:
     types = query.binding.types
     if fields is None:
-        values = [conversions.typed(query, value) for value in values]
+        values = [unknown_to_text(query.binding, value) for value in values]
         fields = [
             logical.Column(id=0, name=f"f{place}", type=value.type, typmod=value.typmod)
             for place, value in enumerate(values, 1)

@@ -125,7 +125,7 @@ def _connection_limit(option: Option | None) -> int:
     if limit is None or abs(limit) >= 1 << 31:
         raise SqlError("42601", f"{option.name} requires an integer value")
     if limit < -1:
-        raise SqlError("22023", f"invalid connection limit: {limit}", position=option.position or None)
+        raise SqlError("22023", f"invalid connection limit: {limit}", position=option.position)
     return limit
 
 
@@ -134,7 +134,7 @@ def _check_option(option: Option) -> None:
 
     Encoding and tablespace are the same for all databases, so a request for any other value raises an error.
     """
-    name, value, position = option.name, option.value, option.position or None
+    name, value, position = option.name, option.value, option.position
     text = "" if value is None else str(value)
     match name:
         case "owner" | "template" | "connection_limit" | "allow_connections" | "is_template":
@@ -297,10 +297,10 @@ def alter_database(environment: DdlEnvironment, node: ast.AlterDatabase) -> str:
 def _check_changes(options: Sequence[Option]) -> None:
     for option in options:
         if option.name not in ("connection_limit", "is_template", "allow_connections", "tablespace"):
-            raise SqlError("42601", f'option "{option.name}" not recognized', position=option.position or None)
+            raise SqlError("42601", f'option "{option.name}" not recognized', position=option.position)
         if option.name == "tablespace" and len(options) > 1:
             message = 'option "tablespace" cannot be specified with other options'
-            raise SqlError("0A000", message, position=option.position or None)
+            raise SqlError("0A000", message, position=option.position)
 
 
 @implements("database")

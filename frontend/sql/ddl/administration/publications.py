@@ -17,6 +17,7 @@ from frontend.access.privileges import Principal, not_owner, object_kind
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.settings.settings import split_identifiers
+from frontend.sql.binder.from_items import cannot_open_index
 from frontend.sql.binder.row_filters import ONLY_SIMPLE, check_row_filter, invalid_filter
 from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.compiler.row_functions import row_test
@@ -198,7 +199,7 @@ def _with_options(publication: Publication, options: Sequence[Option]) -> Public
     seen = set()
     for option in options:
         if option.name in seen:
-            raise SqlError("42601", "conflicting or redundant options", position=option.position or None)
+            raise SqlError("42601", "conflicting or redundant options", position=option.position)
         if option.name == "publish":
             changes |= _operations(option.value)
         elif option.name == "publish_via_partition_root":
@@ -263,8 +264,7 @@ def _named(environment: DdlEnvironment, written: Sequence[ast.PublicationTable],
             names.require_relation(environment, node.relation)
         assert relation is not None
         if isinstance(relation, Index):
-            detail = "This operation is not supported for indexes."
-            raise SqlError("42809", f'cannot open relation "{relation.name}"', detail=detail)
+            raise cannot_open_index(relation.name)
         before = found.get(relation.oid)
         if before is None:
             found[relation.oid] = _Named(relation, node)

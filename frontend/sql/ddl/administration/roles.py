@@ -138,7 +138,7 @@ def _fields(environment: DdlEnvironment, options: Sequence[Option]) -> _Fields:
     seen: set[str] = set()
     for option in options:
         if option.name in seen:
-            raise SqlError("42601", "conflicting or redundant options", position=option.position or None)
+            raise SqlError("42601", "conflicting or redundant options", position=option.position)
         seen.add(option.name)
         flag = _FLAGS.get(option.name)
         if flag is not None:

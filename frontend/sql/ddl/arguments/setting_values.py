@@ -71,4 +71,4 @@ def _text(value: ast.Expression) -> str:
         return value.name + value.right.value
     if isinstance(value, ast.Cast) and isinstance(value.operand, ast.Constant):
         return f"INTERVAL '{value.operand.value}'"
-    raise SqlError("42601", "SET accepts only constants", position=value.position or None)
+    raise SqlError("42601", "SET accepts only constants", position=value.position)

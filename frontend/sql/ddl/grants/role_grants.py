@@ -65,7 +65,7 @@ def _options(written: Sequence[Option]) -> GrantOptions:
     found: dict[str, bool] = {}
     for option in written:
         if option.name not in ("admin", "inherit", "set"):
-            raise SqlError("42601", f'unrecognized role option "{option.name}"', position=option.position or None)
+            raise SqlError("42601", f'unrecognized role option "{option.name}"', position=option.position)
         found[option.name] = option.value != "false"
     return GrantOptions(found.get("admin"), found.get("inherit"), found.get("set"))
 
@@ -117,24 +117,12 @@ def add_members(
         record = draft.catalog.objects[member]
         assert isinstance(record, Role)
         old = next((item for item in record.member_of if (item.role, item.grantor) == (role, grantor)), None)
+        base = old or Membership(role, admin=False, inherit=record.inherit, settable=True, grantor=grantor)
+        given = {name: value for name, value in options._asdict().items() if value is not None}
+        new = msgspec.structs.replace(base, **given)
         if old is None:
-            new = Membership(
-                role,
-                admin=bool(options.admin),
-                inherit=record.inherit if options.inherit is None else options.inherit,
-                settable=options.settable is not False,
-                grantor=grantor,
-            )
             draft.put(msgspec.structs.replace(record, member_of=(*record.member_of, new)))
-            continue
-        new = Membership(
-            role,
-            admin=old.admin if options.admin is None else options.admin,
-            inherit=old.inherit if options.inherit is None else options.inherit,
-            settable=old.settable if options.settable is None else options.settable,
-            grantor=grantor,
-        )
-        if new == old:
+        elif new == old:
             environment.context.notice(
                 "00000",
                 f'role "{record.name}" has already been granted membership in role "{role_name}" by role '

@@ -48,7 +48,7 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
                 raise SqlError("42704", f'tablespace "{option.value}" does not exist')
         else:
             message = f'unrecognized REINDEX option "{option.name}"'
-            raise SqlError("42601", message, position=option.position or None)
+            raise SqlError("42601", message, position=option.position)
     principal, database = environment.context.principal, environment.draft.catalog.database
     tables = environment.draft.catalog.all_of(Table)
     if node.relation is not None:
@@ -172,5 +172,5 @@ def _check_verbose(options: Sequence[Option]) -> None:
     for option in options:
         if option.name != "verbose":
             message = f'unrecognized CLUSTER option "{option.name}"'
-            raise SqlError("42601", message, position=option.position or None)
+            raise SqlError("42601", message, position=option.position)
         boolean_option(option.name, option.value)

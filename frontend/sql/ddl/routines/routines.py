@@ -48,7 +48,7 @@ _PARALLEL: dict[str, Literal["s", "r", "u"]] = {"safe": "s", "restricted": "r", 
 
 def invalid(message: str, position: int = 0, *, detail: str | None = None, hint: str | None = None) -> SqlError:
     """Return the error 42P13 for an invalid definition."""
-    return SqlError("42P13", message, detail=detail, hint=hint, position=position or None)
+    return SqlError("42P13", message, detail=detail, hint=hint, position=position)
 
 
 def language_error(language: str) -> SqlError:

@@ -218,7 +218,7 @@ def _condition(
     binding = StatementBinding(catalog, path, registry, environment.context)
     condition, old_ids, new_ids = bind_condition(binding, table, node.condition)
     if binding.parameters:
-        raise SqlError("42P02", "there is no parameter $1", position=node.condition.position or None)
+        raise SqlError("42P02", "there is no parameter $1", position=node.condition.position)
     binding.check_literals()
     written: dict[int, str] = {}
     whole_rows: dict[frozenset[int], int] = {}
@@ -261,7 +261,7 @@ def _check_reference(node: ast.CreateTrigger, table: Table, side: str, number: i
         detail = f'Column "{column.name}" is a generated column.'
         if number is None:
             detail = "A whole-row reference is used and the table contains generated columns."
-    raise SqlError("42P17", message, detail=detail, position=position or None)
+    raise SqlError("42P17", message, detail=detail, position=position)
 
 
 # ── existing triggers ───────────────────────────────────────────────────────────────────────────────────────────────

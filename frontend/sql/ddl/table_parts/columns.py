@@ -87,11 +87,11 @@ def refuse_unstorable(types: Types, type_oid: int, position: int = 0) -> None:
         hint = "Use a composite type (CREATE TYPE … AS), or jsonb."
         raise unsupported(
             f"storing values of the row type {types.name(type_oid)} of a table or view",
-            position=position or None,
+            position=position,
             hint=hint,
         )
     if type_oid in pg_type_rows() and not is_supported(type_oid):
-        raise unsupported(f"type {types.name(type_oid)}", position=position or None)
+        raise unsupported(f"type {types.name(type_oid)}", position=position)
 
 
 def resolve_collation(environment: DdlEnvironment, type_oid: int, collation: list[str]) -> int:
@@ -199,7 +199,7 @@ def define_column(
         column = msgspec.structs.replace(column, not_null=True)
     where = f'column "{node.name}" of table "{table.name}"'
     for constraint in node.constraints:
-        position = constraint.position or None
+        position = constraint.position
         match constraint.kind:
             case "null":
                 if column.not_null:

@@ -105,7 +105,7 @@ def constraint_is_taken(environment: DdlEnvironment, table: Table, name: str) ->
 def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     primary = node.kind == "primary key"
     if primary and node.deferrable:
-        raise unsupported("DEFERRABLE PRIMARY KEY", position=node.position or None)
+        raise unsupported("DEFERRABLE PRIMARY KEY", position=node.position)
     if primary and table.primary_key is not None:
         raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
     if node.tablespace not in (None, "pg_default"):
@@ -182,15 +182,13 @@ def _key_columns(table: Table, node: ast.Constraint) -> list[Column]:
     for name in node.columns:
         column = names.find_column(table, name)
         if column is None:
-            raise SqlError("42703", f'column "{name}" named in key does not exist', position=node.position or None)
+            raise SqlError("42703", f'column "{name}" named in key does not exist', position=node.position)
         if column in found:
-            raise SqlError(
-                "42701", f'column "{name}" appears twice in {what} constraint', position=node.position or None
-            )
+            raise SqlError("42701", f'column "{name}" appears twice in {what} constraint', position=node.position)
         found.append(column)
     for name in node.including:
         if names.find_column(table, name) is None:
-            raise SqlError("42703", f'column "{name}" named in key does not exist', position=node.position or None)
+            raise SqlError("42703", f'column "{name}" named in key does not exist', position=node.position)
     return found
 
 
@@ -202,15 +200,15 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
     catalog = environment.draft.catalog
     found = catalog.relation(table.schema, node.index or "")
     if not isinstance(found, Index):
-        raise SqlError("42704", f'index "{node.index}" does not exist', position=node.position or None)
+        raise SqlError("42704", f'index "{node.index}" does not exist', position=node.position)
     if found.constraint:
         raise SqlError("55000", f'index "{found.name}" is already associated with a constraint')
     if found.table != table.oid:
         raise SqlError("55000", f'index "{found.name}" does not belong to table "{table.name}"')
     if not found.valid:
-        raise SqlError("55000", f'index "{found.name}" is not valid', position=node.position or None)
+        raise SqlError("55000", f'index "{found.name}" is not valid', position=node.position)
     if node.deferrable:
-        raise unsupported("DEFERRABLE constraint USING INDEX", position=node.position or None)
+        raise unsupported("DEFERRABLE constraint USING INDEX", position=node.position)
     detail = "Cannot create a primary key or unique constraint using such an index."
     if not found.unique:
         raise SqlError("42809", f'"{found.name}" is not a unique index', detail=detail)
@@ -248,7 +246,7 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
 def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     if table.partition_key is not None:
         message = "exclusion constraints are not supported on partitioned tables"
-        raise SqlError("0A000", message, position=node.position or None)
+        raise SqlError("0A000", message, position=node.position)
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
     method = cast(IndexMethod, node.exclusion_method or "btree")

@@ -49,7 +49,7 @@ def partition_key(environment: DdlEnvironment, table: Table, node: ast.Partition
 
 
 def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElement, strategy: str) -> KeyPart:
-    expression, collation, position = node.expression, node.collation, node.position or None
+    expression, collation, position = node.expression, node.collation, node.position
     while isinstance(expression, ast.Collate):
         collation, expression = collation or expression.names, expression.operand
     if isinstance(expression, ast.ColumnReference) and len(expression.names) == 1 and not expression.star:
@@ -99,7 +99,7 @@ def key_columns(environment: DdlEnvironment, table: Table) -> set[int]:
 
 def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node: ast.PartitionBound) -> Partition:
     """Resolve FOR VALUES or DEFAULT. Raise 42P17 if another partition of `parent` accepts some of the same keys."""
-    key, position = parent.partition_key, node.position or None
+    key, position = parent.partition_key, node.position
     assert key is not None
     if node.kind == "default":
         if key.strategy == "h":
@@ -131,7 +131,7 @@ def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node
                 "42P17",
                 f'empty range bound specified for partition "{child.name}"',
                 detail=f"Specified lower bound {lower} is greater than or equal to upper bound {upper}.",
-                position=node.values[0].position or None,
+                position=node.values[0].position,
             )
         for _, _, other in bounds.overlapping(start, end):
             raise _overlap(environment, child, other, node.values[0].position)
@@ -152,7 +152,7 @@ def with_partition(parent: Table, partition: Partition) -> tuple[Partition, ...]
 
 def _overlap(environment: DdlEnvironment, child: Table, other: int, position: int) -> SqlError:
     name = environment.draft.catalog.table(other).name
-    return SqlError("42P17", f'partition "{child.name}" would overlap partition "{name}"', position=position or None)
+    return SqlError("42P17", f'partition "{child.name}" would overlap partition "{name}"', position=position)
 
 
 def _value(environment: DdlEnvironment, parent: Table, part: KeyPart, node: ast.Expression) -> bytes:
@@ -181,7 +181,7 @@ def _range_bound(
             raise SqlError("42P17", "cannot specify NULL in range bound")
         if bound and isinstance(bound[-1], int) and value != bound[-1]:
             word = "MINVALUE" if bound[-1] == MINVALUE else "MAXVALUE"
-            raise SqlError("42804", f"every bound following {word} must also be {word}", position=node.position or None)
+            raise SqlError("42804", f"every bound following {word} must also be {word}", position=node.position)
         bound.append(value)
     return tuple(bound)
 
@@ -189,7 +189,7 @@ def _range_bound(
 def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, node: ast.PartitionBound) -> Partition:
     numbers: dict[str, int] = {}
     for option in node.options:
-        position = option.position or None
+        position = option.position
         if option.name not in ("modulus", "remainder"):
             message = f'unrecognized hash partition bound specification "{option.name}"'
             raise SqlError("42601", message, position=position)

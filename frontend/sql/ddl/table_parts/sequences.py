@@ -123,7 +123,7 @@ def _given(options: Items[ast.SequenceOption]) -> dict[str, Any]:
     given: dict[str, Any] = {}
     for option in options:
         if option.name in given:
-            raise SqlError("42601", "conflicting or redundant options", position=option.position or None)
+            raise SqlError("42601", "conflicting or redundant options", position=option.position)
         given[option.name] = option.value
     return given
 

@@ -224,7 +224,7 @@ def _set_identity(environment: DdlEnvironment, oid: int, action: Action) -> None
             column = msgspec.structs.replace(column, identity="a" if option.value else "d")
         elif option.name in ("as", "owned by", "sequence name"):
             message = f'sequence option "{option.name.replace(" ", "_")}" not supported here'
-            raise SqlError("42601", message, position=option.position or None)
+            raise SqlError("42601", message, position=option.position)
         else:
             rest.append(option)
     environment.draft.put(with_column(table, column))

@@ -241,7 +241,7 @@ def _bind(
     with query.clause("POLICY"):
         condition = to_boolean(binding, bind(query, node), "POLICY")
     if binding.parameters:
-        raise SqlError("42P02", "there is no parameter $1", position=node.position or None)
+        raise SqlError("42P02", "there is no parameter $1", position=node.position)
     binding.check_literals()
     references = []
     for item in walk_bound(condition):

@@ -199,7 +199,7 @@ def _like_columns(
             "42809",
             f'relation "{source.name}" is invalid in LIKE clause',
             detail=names.unsupported_detail(source),
-            position=node.position or None,
+            position=node.position,
         )
     environment.context.principal.require_relation(source, "r")
     copied: list[DefinedColumn] = []

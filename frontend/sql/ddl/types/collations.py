@@ -48,7 +48,7 @@ def create_collation(environment: DdlEnvironment, node: ast.CreateCollation) -> 
 def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) -> Locale:
     options: dict[str, ast.Option] = {}
     for option in written:
-        position = option.position or None
+        position = option.position
         if option.name not in _OPTIONS:
             raise SqlError("42601", f'collation attribute "{option.name}" not recognized', position=position)
         if option.name in options:
