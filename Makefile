@@ -11,7 +11,7 @@ BIN := $(VENV)/bin
 # would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run check test lint docs soak hosts benchmarks clean
+.PHONY: run check test pytest lint docs soak hosts benchmarks clean
 
 $(VENV)/.run-ready: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -46,16 +46,12 @@ CHECKED := tests/journal tests/storage tests/frontend/types tests/frontend/sql t
 check: lint
 	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)
 
-# These multi-process cluster tests depend on their order and need the whole machine, so they run serially.
-CLUSTERS := tests/cluster/test_three_regions.py tests/cluster/test_lock_waits.py \
-	tests/cluster/test_local_cluster.py tests/cluster/test_region_activity.py tests/cluster/test_region_locks.py \
-	tests/cluster/chaos
-APART := $(CLUSTERS:%=--ignore=%) --ignore=tests/hosts
+# Use four workers on two cores, because a test spends a third of its time waiting for a disk, a timer or a node.
+test: $(VENV)/.test-ready
+	$(MAKE) -j2 lint pytest
 
-# Use three workers on two cores, because a test spends a fifth of its time waiting for a disk or a node.
-test: lint
-	$(BIN)/python -m pytest -n 3 --dist loadgroup $(APART)
-	$(BIN)/python -m pytest $(CLUSTERS)
+pytest: $(VENV)/.test-ready
+	$(BIN)/python -m pytest -n 4 --dist loadgroup --no-loadscope-reorder --ignore=tests/hosts
 
 # Runs for many hours. `make soak PARTS="frontend cluster"` runs only those parts of tests/soak_parts.py.
 soak: $(VENV)/.test-ready

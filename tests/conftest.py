@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 from storage import optimizations
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.soak import SOAK
 
 optimizations.check_plans = True
 
@@ -25,8 +26,24 @@ settings.register_profile("any machine", deadline=None, suppress_health_check=[H
 settings.load_profile("any machine")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """With `SOAK_SHARE=2/3`, keep the second of every three tests (`tests.soak_parts`)."""
+LONG_FILES = (
+    "tests/cluster/test_three_regions", "tests/compat/test_sql", "tests/metamorphic", "tests/simulation", "tests/docs",
+    "tests/cluster", "tests/portable",
+)  # fmt: skip
+"""These start first, so that no worker ends long after the others."""
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Run each file in one worker, where its tests share their nodes. The long tests of a soak are not grouped.
+
+    With `SOAK_SHARE=2/3`, keep the second of every three tests (`tests.soak_parts`).
+    """
+    if hasattr(config, "workerinput") and not SOAK:
+        items.sort(key=lambda item: [not item.nodeid.startswith(path) for path in LONG_FILES])
+        for item in items:
+            if not item.get_closest_marker("xdist_group"):
+                item.add_marker(pytest.mark.xdist_group(f"{item.path.parent.name}.{item.path.stem}"))
     if share := os.environ.get("SOAK_SHARE"):
         number, count = map(int, share.split("/"))
         items[:] = items[number - 1 :: count]
