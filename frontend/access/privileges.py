@@ -392,16 +392,18 @@ def may_reveal_values(principal: Principal, table: Table, columns: Iterable[int]
     This requires that the role may select the columns and that row security does not apply to it.
 
     Args:
-        columns: Attribute numbers. 0 stands for all columns, or for an expression over them.
+        columns: Attribute numbers. 0 stands for all columns, or for an expression over them. If there are none, the
+            privilege on any column suffices, as for count(*).
     """
     now = principal.catalog.objects.get(table.oid, table)
     if principal.is_superuser or not isinstance(now, Table | View):
         return True
     if isinstance(now, Table) and is_secured(now, principal):
         return False
-    return "r" in principal.relation_privileges(now) or all(
-        0 < number <= len(now.columns) and "r" in principal.column_privileges(now, number) for number in columns
-    )
+    if "r" in principal.relation_privileges(now):
+        return True
+    granted = {column.number for column in now.columns if "r" in principal.column_privileges(now, column.number)}
+    return bool(granted) and granted.issuperset(columns)
 
 
 def has_lost_privileges(now: Principal, earlier: Catalog) -> bool:

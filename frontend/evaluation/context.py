@@ -269,6 +269,20 @@ def stream_context(catalog: Catalog) -> Context:
     return cast("Context", StreamContext(catalog))
 
 
+class _WithCatalog:
+    def __init__(self, context: Context, catalog: Catalog) -> None:
+        self._context = context
+        self.catalog = self.authority = self.definitions = catalog
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._context, name)
+
+
+def output_context(context: Context, catalog: Catalog) -> Context:
+    """Return a context that formats values with a session's settings and an earlier catalog. It must run no SQL."""
+    return cast("Context", _WithCatalog(context, catalog))
+
+
 def steps_as(
     context: Context, role: int, steps: Generator[Step, None, Result], *, restricted: bool = False
 ) -> Generator[Step, None, Result]:

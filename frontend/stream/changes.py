@@ -90,8 +90,7 @@ class Part(msgspec.Struct):
         definitions, messages: Table schema changes and logical messages. Set only on the first part.
         catalogs: The catalogs after the event.
         catalogs_before: The catalogs before the event, or None if it did not change them.
-        database: OID of the database that the part was filtered for (see `of`). In an unfiltered part, the
-            transaction's own database.
+        database: OID of the database that the part was filtered for (see `of`).
         is_silent: True if the transaction only records consumer progress or advisory locks.
         is_erasure: True if it requests an erasure, which waits until every slot has moved past it.
         size_bytes: The size of the decoded rows, or of the event if that is larger and this is its only part.
@@ -146,6 +145,25 @@ class Part(msgspec.Struct):
         yet.
         """
         return self.catalogs.of(self.database) or _NOTHING
+
+    @property
+    def catalog_before(self) -> Catalog:
+        """Return the catalog of `database` as of the start of this transaction, or an empty one."""
+        return (self.catalogs_before or self.catalogs).of(self.database) or _NOTHING
+
+    @property
+    def output_catalog(self) -> Catalog:
+        """Return the catalog for formatting values: `catalog` and the objects that this transaction has dropped.
+
+        A row of a dropped or rewritten table may have both a dropped type and a new enum label.
+        """
+        if self.catalogs_before is None:
+            return self.catalogs.of(self.database) or _NOTHING
+        found: Catalog | None = self.encoded.get("catalog")
+        if found is None:
+            objects = {**self.catalog_before.objects, **self.catalog.objects}
+            found = self.encoded["catalog"] = Catalog(objects, self.catalog.version, self.database)
+        return found
 
     @property
     def commit_lsn(self) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any
 
 from frontend.access.privileges import readable_columns
-from frontend.evaluation.context import Context
+from frontend.evaluation.context import Context, output_context
 from frontend.stream.journal_table import jsonb_object, members
 from frontend.transaction.conflict_log import Conflict
 from journal.event import NO_PROVENANCE, Provenance
@@ -68,7 +68,7 @@ def _key(conflict: Conflict, context: Context) -> str | None:
     row = [None] * len(table.columns)
     for number, value in zip(lost.columns, lost.values, strict=True):
         row[number - 1] = value
-    return jsonb_object(row, members(table, lost.columns), context)
+    return jsonb_object(row, members(table, lost.columns), output_context(context, lost.catalog or context.catalog))
 
 
 def _row(conflict: Conflict, key: str | None, context: Context) -> tuple[Any, ...]:

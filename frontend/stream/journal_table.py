@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from frontend.access.privileges import readable_columns
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context
+from frontend.evaluation.context import Context, output_context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
 from frontend.sql.functions.json.json_construction import json_string, to_json_text
 from frontend.stream.changes import Change, Operation, Part, Row
@@ -311,6 +311,9 @@ class JournalScan:
         lsns = self._wanted.lsns
         committed_at = part.commit_ts + UNIX_EPOCH_MICROSECONDS
         metadata = part.metadata or None
+        if not part.changes:
+            return
+        context = output_context(self._context, part.of(self._principal.catalog.database_oid).output_catalog)
         for change in part.changes:
             relation = change.relation
             shown = self._visible_columns(relation)
@@ -329,12 +332,12 @@ class JournalScan:
                 relation.schema,
                 relation.name,
                 OPERATIONS[change.operation],
-                *self._documents(change, shown),
+                *self._documents(change, shown, context),
             )
 
-    def _documents(self, change: Change, shown: _Shown) -> tuple[str | None, str | None, str | None]:
+    def _documents(self, change: Change, shown: _Shown, context: Context) -> tuple[str | None, str | None, str | None]:
         """Return the jsonb values of the columns (key, before, after). Those not needed or not known are None."""
-        columns, context = self._columns, self._context
+        columns = self._columns
         after, before = change.after, change.before
         row = after if change.operation != Operation.DELETE else before
         includes_before = JournalColumn.BEFORE in columns and not isinstance(before, KeyOnly)

@@ -20,7 +20,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, Row
 from frontend.stream.cursors import Cursor, format_lsn
-from frontend.stream.jsonvalues import Mapping, object_encoder, utc_text
+from frontend.stream.jsonvalues import Mapping, ObjectEncoders, utc_text
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.selection import Selection
 from frontend.types.registry import type_by_oid
@@ -158,6 +158,7 @@ class _Transactions:
 
     def __init__(self) -> None:
         self._is_open = False  # True if part of the current large transaction has been sent
+        self._encoders = ObjectEncoders(Mapping.PLAIN)
 
     def encode(
         self,
@@ -195,7 +196,7 @@ class _Transactions:
             head["messages"] = [{"prefix": each.prefix, "content": _readable(each.content)} for each in messages]
         if definitions:
             head["tables"] = [_defined(definition) for definition in definitions]
-        encoded = b",".join([_plain_change(change, part.catalog) for change in changes])
+        encoded = b",".join([_plain_change(change, self._encoders, part.output_catalog) for change in changes])
         return (Line(cursor, b'%b,"changes":[%b]}' % (_encode(head)[:-1], encoded)),)
 
     def rows(
@@ -209,18 +210,18 @@ class _Transactions:
             "time": utc_text(commit.commit_ts) if commit.commit_ts else None,
             "snapshot": True,
         }
-        reads = [_plain_change(Change(0, READ, relation, None, row), catalog) for _, row in rows]
+        reads = [_plain_change(Change(0, READ, relation, None, row), self._encoders, catalog) for _, row in rows]
         return (Line(cursor, b'%b,"changes":[%b]}' % (_encode(head)[:-1], b",".join(reads))),)
 
 
-def _plain_change(change: Change, catalog: Catalog) -> bytes:
+def _plain_change(change: Change, encoders: ObjectEncoders, catalog: Catalog) -> bytes:
     _, operation, relation, before, after = change
     heads: tuple[bytes, ...] | None = relation.encoders.get("heads")
     if heads is None:
         table = _encode(table_name(relation))
         heads = tuple([b'{"op":"%b","table":%b' % (word.encode(), table) for word in WORDS])
         relation.encoders["heads"] = heads
-    encode = object_encoder(relation, Mapping.PLAIN, catalog)
+    encode = encoders.get(relation, catalog)
     text = heads[operation]
     if before is not None:
         text += b',"before":' + encode(before)
@@ -263,7 +264,7 @@ class _Envelopes:
 
     def __init__(self, form: Format, version: str) -> None:
         self._is_dsql = form is Format.DSQL
-        self._mapping = Mapping.DSQL if self._is_dsql else Mapping.DEBEZIUM
+        self._encoders = ObjectEncoders(Mapping.DSQL if self._is_dsql else Mapping.DEBEZIUM)
         self._version = _encode(version)
         self._counts: dict[int, int] = {}
 
@@ -300,7 +301,7 @@ class _Envelopes:
         self, commit: CommitPoint, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]
     ) -> Sequence[Line]:
         now = time.time_ns()
-        encode = object_encoder(relation, self._mapping, catalog)
+        encode = self._encoders.get(relation, catalog)
         if self._is_dsql:
             source = self._dsql_source(catalog, commit.commit_ts, 0, relation)
             tail = b'"source":%b,%b}' % (source, _times(now // 1000))
@@ -329,7 +330,7 @@ class _Envelopes:
 
     def _debezium(self, part: Part, change: Change, source: bytes, now: int, count: int) -> Line:
         lsn, operation, relation, before, after = change
-        encode = object_encoder(relation, self._mapping, part.catalog)
+        encode = self._encoders.get(relation, part.output_catalog)
         cursor = format_lsn(lsn)
         return Line(
             cursor,
@@ -364,11 +365,11 @@ class _Envelopes:
 
     def _dsql(self, part: Part, change: Change, now: int) -> Line:
         lsn, operation, relation, before, after = change
-        encode = object_encoder(relation, self._mapping, part.catalog)
+        encode = self._encoders.get(relation, part.output_catalog)
         cursor = format_lsn(lsn)
         old = b"null"
         if operation == DELETE and before is not None:
-            old = object_encoder(relation, self._mapping, part.catalog, identity=True)(before)
+            old = self._encoders.get(relation, part.output_catalog, identity=True)(before)
         return Line(
             cursor,
             b'{"cursor":"%b","type":"full","op":"%b","before":%b,"after":%b,"source":%b,"ts_ms":%d,"ts_ns":%d}'

@@ -1,6 +1,6 @@
 """Encodes rows as JSON objects, using one generated function per table version, type mapping and column set.
 
-    encode = object_encoder(relation, DEBEZIUM, catalog)
+    encode = ObjectEncoders(DEBEZIUM).get(relation, catalog)
     encode([1, "a", Decimal("2.50")])  ->  b'{"id":1,"name":"a","price":"2.50"}'
 
 Hot path: a row of four simple columns takes 0.4 µs. docs/guides/cdc.md lists the mapping of each type.
@@ -56,32 +56,43 @@ _AS_THEY_ARE = (
 """Types whose values need no conversion. The JSON encoder writes bytea as base64."""
 
 
-def object_encoder(
-    relation: StreamedRelation, mapping: Mapping, catalog: Catalog, *, identity: bool = False
-) -> ObjectEncoder:
-    """Return the cached function that encodes a row of `relation` as a JSON object.
+class ObjectEncoders:
+    """The row encoders of one consumer, cached for as long as its catalog stays the same."""
 
-    With `identity`, the object contains only the replica identity columns.
-    """
-    key = ("json", mapping, identity)
-    found: ObjectEncoder | None = relation.encoders.get(key)
-    if found is None:
-        converters: dict[str, Any] = {"ENCODE": _encode}
-        fields = []
-        for column in relation.columns:
-            if identity and column.number not in relation.identity:
-                continue
-            place = column.number - 1
-            converter = value_converter(column.type, mapping, catalog)
-            if converter is None:
-                fields.append(f"{column.name!r}: row[{place}]")
-            else:
-                converters[f"C{place}"] = converter
-                fields.append(f"{column.name!r}: None if (v := row[{place}]) is None else C{place}(v)")
-        source = f"def encode(row):\n    return ENCODE({{{', '.join(fields)}}})\n"
-        exec(compile(source, f"<JSON of {relation.oid}>", "exec"), converters)
-        found = relation.encoders[key] = converters["encode"]
-    return found
+    def __init__(self, mapping: Mapping) -> None:
+        self._mapping = mapping
+        self._catalog: Catalog | None = None
+        self._known: dict[tuple[StreamedRelation, bool], ObjectEncoder] = {}
+
+    def get(self, relation: StreamedRelation, catalog: Catalog, *, identity: bool = False) -> ObjectEncoder:
+        """Return the function that encodes a row of `relation` as a JSON object.
+
+        With `identity`, the object contains only the replica identity columns.
+        """
+        if catalog is not self._catalog:
+            self._catalog, self._known = catalog, {}
+        found = self._known.get((relation, identity))
+        if found is None:
+            found = self._known[relation, identity] = _object_encoder(relation, self._mapping, catalog, identity)
+        return found
+
+
+def _object_encoder(relation: StreamedRelation, mapping: Mapping, catalog: Catalog, identity: bool) -> ObjectEncoder:
+    converters: dict[str, Any] = {"ENCODE": _encode, "MASKS": relation.masks}
+    fields = []
+    for column in relation.columns:
+        if identity and column.number not in relation.identity:
+            continue
+        place = column.number - 1
+        value = f"MASKS[{column.number}](row[{place}])" if column.number in relation.masks else f"row[{place}]"
+        if converter := value_converter(column.type, mapping, catalog):
+            converters[f"C{place}"] = converter
+            value = f"None if (v := {value}) is None else C{place}(v)"
+        fields.append(f"{column.name!r}: {value}")
+    source = f"def encode(row):\n    return ENCODE({{{', '.join(fields)}}})\n"
+    exec(compile(source, f"<JSON of {relation.oid}>", "exec"), converters)
+    encode: ObjectEncoder = converters["encode"]
+    return encode
 
 
 def value_converter(type_oid: int, mapping: Mapping, catalog: Catalog) -> Converter | None:

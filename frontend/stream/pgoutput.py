@@ -15,13 +15,14 @@ delete.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from struct import Struct
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Operation, Part, Row
-from frontend.stream.privileges import Permission
+from frontend.stream.privileges import Permission, without_unchecked_rows
 from frontend.stream.publications import Publications, PublishedTable
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.text import value_encoder
@@ -57,7 +58,8 @@ class Encoded(NamedTuple):
 
     Attributes:
         relations: Every version of a table that has changes, with its published columns.
-        last: By OID, the versions whose Relation messages are embedded among the changes. The others' precede them.
+        last: By OID, the last version whose Relation message is embedded among the changes. That of a table's first
+            version precedes them.
         begin: The Begin message. Empty for a part of a large transaction.
         whole: The changes, enclosed in Begin and Commit unless the transaction is large. Empty if nothing is published.
         roots: If the transaction has run DDL, the partitions with old rows, and the ancestors they are published as.
@@ -117,6 +119,7 @@ class PgOutput:
         self._messages = messages
         self._known: dict[int, StreamedRelation] = {}
         self._publications: Publications | None = None
+        self._output_catalog: Catalog | None = None
         self._encodings: dict[StreamedRelation, _TableEncoding] = {}
         self._open = False
 
@@ -126,6 +129,8 @@ class PgOutput:
         Raises:
             SqlError: A publication does not exist (42704), the role lacks a privilege (42501), or a row filter failed.
         """
+        if part.catalogs_before is not None:
+            part = without_unchecked_rows(self._permission.principal, part)
         key = ("pgoutput", self._names, self._format, self._messages)
         encoded: Encoded | None = part.encoded.get(key)
         if encoded is None:
@@ -172,7 +177,8 @@ class PgOutput:
         known = self._known
         unsent = [relation for relation in encoded.relations if known.get(relation.oid) is not relation]
         if encoded.last:
-            unsent = [relation for relation in unsent if encoded.last.get(relation.oid) is not relation]
+            first = {relation.oid: relation for relation in reversed(encoded.relations)}
+            unsent = [relation for relation in unsent if first[relation.oid] is relation]
             known.update(encoded.last)
         if not unsent:
             return encoded.whole
@@ -196,11 +202,11 @@ class PgOutput:
 
     def _chosen(self, part: Part) -> Publications:
         chosen = self._publications
-        if chosen is None or chosen.catalog is not part.catalog:
+        if chosen is None or self._output_catalog is not part.output_catalog:
             names = [name for name in self._names if part.catalog.publication(name) is not None]
             Publications(self._newest(), [name for name in self._names if part.catalog.publication(name) is None])
             chosen = self._publications = Publications(part.catalog, names, self._permission.require_functions)
-            self._encodings = {}
+            self._output_catalog, self._encodings = part.output_catalog, {}
         return chosen
 
     def compares_rows(self, catalog: Catalog) -> bool:
@@ -229,7 +235,7 @@ class PgOutput:
             known = self._encodings
             for change in part.changes:
                 lsn, operation, relation, before, after = change
-                encoding = known.get(relation) or self._prepare_table(relation, chosen, part.catalog)
+                encoding = known.get(relation) or self._prepare_table(relation, chosen, part)
                 if encoding.to_root is not None:
                     if operation == TRUNCATE:  # Only that of the root itself is published.
                         continue
@@ -245,6 +251,7 @@ class PgOutput:
                     if encoding.table.truncates:
                         truncated.append(change)
                         relations[relation] = encoding.columns
+                        versions.setdefault(relation.oid, relation)
                     continue
                 else:
                     try:
@@ -257,10 +264,10 @@ class PgOutput:
                 if truncated:
                     append(_truncation(truncated, time))
                     truncated = []
-                if relation not in relations:
+                if relation not in relations or last:
                     relations[relation] = encoding.columns
                     if versions.setdefault(relation.oid, relation) is not relation:
-                        last[relation.oid] = relation
+                        last[relation.oid] = versions[relation.oid] = relation
                         append(self._relation(part, relation, encoding.columns))
                 append(_XLOG_DATA(b"d", _XLOG_DATA_BYTES + len(data), b"w", lsn, lsn, time))
                 append(data)
@@ -272,12 +279,16 @@ class PgOutput:
             append(self._commit(part))
         return Encoded(relations, last, begin, b"".join(out), roots)
 
-    def _prepare_table(self, relation: StreamedRelation, chosen: Publications, catalog: Catalog) -> _TableEncoding:
+    def _prepare_table(self, relation: StreamedRelation, chosen: Publications, part: Part) -> _TableEncoding:
+        now = chosen.catalog.objects.get(relation.oid)
+        if now != relation.table and chosen.includes(relation.table):
+            # The table was dropped or rewritten. The new row filters and ancestors may not fit its old rows.
+            chosen = chosen.in_catalog(part.catalog_before)
         table = chosen.table(relation.table)
         if table is not None and table.table.oid != relation.oid:
-            return self._prepare_partition(relation, table.table, chosen, catalog)
+            return self._prepare_partition(relation, table.table, chosen, part)
         columns = table.columns if table is not None else ()
-        encode = self._tuples(relation, columns, catalog)
+        encode = self._tuples(relation, columns, part.output_catalog)
         is_plain = (
             table is not None
             and table.inserts
@@ -290,11 +301,13 @@ class PgOutput:
         return encoding
 
     def _prepare_partition(
-        self, relation: StreamedRelation, table: Table, chosen: Publications, catalog: Catalog
+        self, relation: StreamedRelation, table: Table, chosen: Publications, part: Part
     ) -> _TableEncoding:
         """Prepare to encode the changes of a partition as changes of its ancestor `table`."""
+        if chosen is not self._publications:
+            table = copy(table)  # Current partitions must not share an encoding that has the earlier row filter.
         root = next((known for known in self._encodings if known.table is table), None) or StreamedRelation(
-            table, catalog
+            table, chosen.catalog
         )
         convert = row_converter(relation.table, table) or list
 
@@ -302,7 +315,7 @@ class PgOutput:
             before, after = [None if row is None else convert(row) for row in (change.before, change.after)]
             return change._replace(relation=root, before=before, after=after)
 
-        encoding = self._encodings.get(root) or self._prepare_table(root, chosen, catalog)
+        encoding = self._encodings.get(root) or self._prepare_table(root, chosen, part)
         encoding = self._encodings[relation] = encoding._replace(to_root=to_root)
         return encoding
 
@@ -335,16 +348,9 @@ class PgOutput:
         return _CHANGE(b"U", oid, b"N") + encode(after or ())
 
     def _tuples(self, relation: StreamedRelation, numbers: tuple[int, ...], catalog: Catalog) -> TupleEncoder:
-        key = (numbers, self._format)
-        found: TupleEncoder | None = relation.encoders.get(key)
-        if found is None:
-            columns: list[tuple[int, int, int, Any]] = []
-            for number in numbers:
-                type_oid = relation.table.columns[number - 1].type
-                encoder = value_encoder(type_oid, self._format, catalog)
-                columns.append((number - 1, type_oid, self._format, encoder))
-            found = relation.encoders[key] = compile_tuple_encoder(columns)
-        return found
+        types = [(number - 1, relation.table.columns[number - 1].type) for number in numbers]
+        code = self._format
+        return compile_tuple_encoder([(place, oid, code, value_encoder(oid, code, catalog)) for place, oid in types])
 
 
 def _types(relation: StreamedRelation, numbers: tuple[int, ...], time: int) -> bytes:

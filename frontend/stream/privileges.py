@@ -8,7 +8,9 @@ therefore always resume where it stopped, but a new grant does not expose earlie
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from frontend.access.acl import HISTORY
 from frontend.access.privileges import (
@@ -21,12 +23,13 @@ from frontend.access.privileges import (
 )
 from frontend.evaluation.context import plain_context
 from frontend.sql.plan.required_privileges import check_functions
-from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Column, CompositeType, Domain, Field, Role, Schema, Table
 from storage.catalog.partitions import ancestors
+from storage.catalog.type_oids import element_of
 
 if TYPE_CHECKING:
     from frontend.stream.changes import Part
-    from frontend.stream.relations import StreamedRelation
+    from frontend.stream.relations import Mask, StreamedRelation
     from storage.catalog.databases import Catalogs
     from storage.view import StorageView
 
@@ -52,6 +55,40 @@ def could_read_in_versions(
     found = [(catalog, catalog.objects.get(relation.oid)) for catalog in catalogs if catalog is not None]
     answers = [could_read(principal, catalog, table, columns) for catalog, table in found if isinstance(table, Table)]
     return bool(answers) and all(answers)
+
+
+def without_unchecked_rows(principal: Principal, part: Part) -> Part:
+    """Remove the rows that a transaction has written to tables that it then dropped, unless the role is a superuser.
+
+    The journal has no record of the privileges, owner and row security that such a table had in the end.
+    """
+    objects = part.catalog.objects
+    kept = [change for change in part.changes if change.after is None or change.relation.oid in objects]
+    return part if principal.is_superuser or len(kept) == len(part.changes) else replace(part, changes=kept, encoded={})
+
+
+def attribute_mask(view: StorageView, column: Column | Field) -> Mask | None:
+    """Return a function that sets the since dropped attributes in a column's value to NULL, or None if there are none.
+
+    The attributes keep their places, because the text of a composite value has no names.
+    """
+    now = view.history.last_known(element_of(column.type) or column.type) if column.fields else None
+    while isinstance(now, Domain):
+        now = view.history.last_known(element_of(now.type) or now.type)
+    if not isinstance(now, CompositeType):
+        return None
+    masks: list[Mask | None] = [
+        (lambda _: None) if new.dropped else attribute_mask(view, old)
+        for old, new in zip(column.fields, now.attributes, strict=False)
+        if not old.dropped
+    ]
+
+    def mask(value: Any) -> Any:
+        if isinstance(value, list):
+            return [*map(mask, value)]
+        return value and type(value)([each(item) if each else item for each, item in zip(masks, value, strict=True)])
+
+    return mask if any(masks) else None
 
 
 def reads_messages(principal: Principal) -> bool:
@@ -95,6 +132,11 @@ class Permission:
         self._permitted: dict[StreamedRelation, tuple[int, ...]] = {}
         self._catalog_versions: tuple[object, ...] = ()
 
+    @property
+    def principal(self) -> Principal:
+        """Return the consumer's current role under the newest catalog."""
+        return Principal(self._newest.catalog, self._role(), self._session_role)
+
     def require(self, relation: StreamedRelation, columns: tuple[int, ...], part: Part) -> None:
         """Raise 42501 unless the role may see these columns of all rows. Hot path: once per table and transaction."""
         catalog = self._newest.catalog
@@ -103,7 +145,7 @@ class Permission:
             self._catalog_versions = versions
             self._permitted.clear()
         if self._permitted.get(relation) != columns:
-            principal = Principal(catalog, self._role(), self._session_role)
+            principal = self.principal
             known = self._view.history.last_known(relation.oid)
             table = known if isinstance(known, Table) else relation.table
             schema = catalog.objects.get(table.schema)
@@ -127,10 +169,10 @@ class Permission:
 
         Like a GRANT, attaching a table must not expose the values that the same transaction has overwritten.
         """
-        catalog = part.catalogs_before and part.catalogs_before.of(partition.database)
-        if not catalog or not isinstance(table := catalog.objects.get(partition.oid), Table):
+        catalog = part.catalog_before
+        if not isinstance(table := catalog.objects.get(partition.oid), Table):
             return
-        principal = Principal(self._newest.catalog, self._role(), self._session_role)
+        principal = self.principal
         if not (
             any(each.oid == root.oid for each in ancestors(catalog, table))
             or has_history(self._view, principal, root)
@@ -141,5 +183,5 @@ class Permission:
     def require_messages(self, part: Part) -> None:
         """Raise 42501 unless the role may see the messages of a transaction."""
         catalog = self._newest.catalog
-        if not could_read_messages(Principal(catalog, self._role(), self._session_role), part):
+        if not could_read_messages(self.principal, part):
             raise history_denied("database", catalog.database.name)

@@ -88,6 +88,15 @@ class Publications:
             self._tables[table.oid] = (table, published)
         return published
 
+    def includes(self, table: Table) -> bool:
+        """Check whether any of the publications includes the table, of which `table` may be an earlier version."""
+        return any(published_as(self.catalog, publication, table) for publication in self._publications)
+
+    def in_catalog(self, catalog: Catalog) -> Publications:
+        """Return those of the publications that exist in another catalog version, as defined there."""
+        names = [catalog.objects[each.oid].name for each in self._publications if each.oid in catalog.objects]
+        return Publications(catalog, names, self._require_functions)
+
     def _combined(self, table: Table) -> PublishedTable | None:
         paths = [(publication, published_as(self.catalog, publication, table)) for publication in self._publications]
         longest = max([path for _, path in paths], key=len, default=[])

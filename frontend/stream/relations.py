@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
 from storage.catalog.catalog import Catalog
@@ -12,6 +12,8 @@ from storage.catalog.objects import Column, Index, MaterializedView, Table, User
 from storage.catalog.partitions import ancestors
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
+
+Mask = Callable[[Any], Any]
 
 
 class KeyOnly(list[Any]):
@@ -61,12 +63,14 @@ class StreamedRelation:
         decode: Decodes a stored row to its values.
         extra_bytes: What a row may gain over its stored size: column names, and the defaults of added columns.
         types: The user-defined types of its columns, by column type OID. An array type maps to its element type.
-        encoders: Cache for the row encoders that stream endpoints build for this version.
+        encoders: Cache for the encoded names of this version. Row encoders do not belong here, because the output of a
+            value can depend on any object in the catalog.
+        masks: By attribute number, the functions that remove hidden attributes from values. See `without`.
     """
 
     __slots__ = (
         "ancestors", "columns", "database", "decode", "encoders", "extra_bytes", "has_unique_expression", "identity",
-        "is_full", "key_prefix", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
+        "is_full", "key_prefix", "masks", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
         "unique_parts",
     )  # fmt: skip
 
@@ -96,17 +100,18 @@ class StreamedRelation:
         self.extra_bytes = sum([len(column.name) + len(column.missing or b"") for column in table.columns])
         self.types = _types_of(table, catalog)
         self.encoders: dict[Any, Any] = {}
+        self.masks: dict[int, Mask] = {}
 
     def is_among(self, names: Collection[tuple[str, str]]) -> bool:
         """Check whether the (schema, name) pairs include the table, or a table that it is a partition of."""
         return any(name in names for name in ((self.schema, self.name), *self.ancestors))
 
-    def without(self, numbers: Collection[int]) -> StreamedRelation:
-        """Return a variant whose JSON encoding leaves out some columns, given by attribute number."""
+    def without(self, numbers: Collection[int], masks: dict[int, Mask]) -> StreamedRelation:
+        """Return a variant whose JSON encoding leaves out some columns and masks others, by attribute number."""
         variant = copy.copy(self)
         variant.columns = tuple([column for column in self.columns if column.number not in numbers])
         variant.identity = tuple([number for number in self.identity if number not in numbers])
-        variant.encoders = {}
+        variant.masks = masks
         return variant
 
     def key_only(self, key: bytes) -> KeyOnly | None:

@@ -2,8 +2,8 @@
 
 A role can stream a table only if it may SELECT all of it. That requires the privilege on the table or on every column,
 USAGE on the schema, and that row-level security does not apply to the role. `frontend.stream.privileges` has the rule
-for earlier changes. Because a consumer chooses its own cursor, columns that have since been dropped are hidden unless
-the role has HISTORY.
+for earlier changes. Because a consumer chooses its own cursor, columns and attributes that have since been dropped are
+hidden unless the role has HISTORY.
 """
 
 from __future__ import annotations
@@ -18,11 +18,13 @@ from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.privileges import (
+    attribute_mask,
     could_read_in_versions,
     could_read_messages,
     has_history,
     reads_messages,
     require_connect,
+    without_unchecked_rows,
 )
 from frontend.stream.relations import StreamedRelation
 from storage.catalog.catalog import Catalog
@@ -125,6 +127,8 @@ class Selection:
         Raises:
             SqlError: The consumer requested a table by name that it may not read (42501).
         """
+        if part.catalogs_before is not None:
+            part = without_unchecked_rows(self._principal, part)
         operations, known = self._operations, self._visible
         return [
             change if relation is change.relation else change._replace(relation=relation)
@@ -155,7 +159,8 @@ class Selection:
         """
         found = list(filter(None, map(self.visible, relations)))
         for relation in found:
-            if not {column.number for column in relation.columns}.issuperset(relation.table.row_key):
+            whole = {column.number for column in relation.columns} - relation.masks.keys()
+            if not whole.issuperset(relation.table.row_key):
                 raise history_denied("table", relation.name)
         return found
 
@@ -181,10 +186,11 @@ class Selection:
             return None
         now = self._view.history.last_known(relation.oid)
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
-        if dropped.isdisjoint(numbers):
+        masks = {column.number: mask for column in relation.columns if (mask := attribute_mask(self._view, column))}
+        if dropped.isdisjoint(numbers) and not masks:
             return relation
         self.has_hidden_columns = True
-        return relation.without(dropped)
+        return relation.without(dropped, masks)
 
     def shows(self, relation: StreamedRelation) -> bool:
         """Check whether the consumer subscribes to the table and currently has the privileges to read it.
@@ -225,10 +231,11 @@ class Selection:
         if not reads_all and "U" not in principal.held(access_of(schema)):
             return denied("schema", schema.name)
         # A column that has since been dropped no longer has column privileges.
-        if "r" not in principal.relation_privileges(table) and not all(
+        granted = [
             "r" in principal.column_privileges(table, column.number) and not table.columns[column.number - 1].dropped
             for column in relation.columns
-        ):
+        ]
+        if "r" not in principal.relation_privileges(table) and not (granted and all(granted)):
             return denied("table", table.name)
         if is_secured(table, principal):
             return SqlError(

@@ -37,11 +37,13 @@ class ConflictKey(NamedTuple):
         table: The table, or None if the key belongs to no table.
         columns: The attribute numbers of the key columns. 0 stands for an expression.
         values: The values of those columns, or None if they are not available.
+        catalog: The catalog that defines the types of the values.
     """
 
     table: Table | None
     columns: tuple[int, ...]
     values: tuple[Any, ...] | None
+    catalog: Catalog | None = None
 
 
 def verdict_error(
@@ -160,14 +162,14 @@ def resolve_conflict_key(
     if not stored or not columns or not all(columns):
         return ConflictKey(table, columns, None)
     row = table_decoder(table.columns)(stored)
-    return ConflictKey(table, columns, tuple([row[number - 1] for number in columns]))
+    return ConflictKey(table, columns, tuple([row[number - 1] for number in columns]), catalog)
 
 
 def _describe(lost: ConflictKey, key: bytes, context: Context) -> str:
     """Describe a conflicting key as `table "t", key (id)=(1)`, omitting values that are unknown or hidden from the
     role.
     """
-    table, columns, values = lost
+    table, columns, values, _ = lost
     if table is None:
         storage_id = int.from_bytes(key[:4], "big")
         return "the catalog" if storage_id < FIRST_USER_STORAGE_ID else f"storage {storage_id}"

@@ -12,7 +12,7 @@ labels as they were at that time.
 from __future__ import annotations
 
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context
+from frontend.evaluation.context import Context, StreamContext
 from frontend.types.characters import decode_utf8
 from frontend.types.interface import Decoder, Encoder, TypeBehavior
 from storage.catalog.objects import EnumType
@@ -92,6 +92,8 @@ def enum_behavior(record: EnumType) -> TypeBehavior:
         return lambda data: read(decode_utf8(data), typmod, context)
 
     def encoder(context: Context) -> Encoder:
+        if isinstance(context, StreamContext):  # The journal lacks a label if its transaction also dropped the type.
+            return lambda value: encoded.get(value, b"???")
         return encoded.__getitem__
 
     return TypeBehavior(
@@ -99,7 +101,7 @@ def enum_behavior(record: EnumType) -> TypeBehavior:
         # An error message may show a value written by another transaction, whose label is unknown here.
         output=lambda value, context: names.get(value, "???"),
         receive=lambda data, typmod, context: read(decode_utf8(data), typmod, context),
-        send=lambda value, context: encoded[value],
+        send=lambda value, context: encoder(context)(value),
         text_encoder=encoder,
         binary_encoder=encoder,
         text_decoder=decoder,

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import NamedTuple
 
+from frontend.access.privileges import builtin_access
 from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS, VECTOR_CLASSES, VECTOR_METHODS
 from frontend.builtin.procs import operator_named
@@ -213,7 +214,7 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
             yield (
                 relation.oid, relation.name, SYS_SCHEMA_OID, 0, 0, BOOTSTRAP_ROLE_OID, 0, 0, 0, 0, 0.0, 0, 0, False,
                 False, "p", "v", len(relation.columns), 0, False, False, False, False, False, True, "n", False, 0, 0, 0,
-                ["postgres=arwdDxt/postgres", "=r/postgres"], None, None,
+                acl_texts(context.catalog, builtin_access(context.catalog, "relation", relation.oid).acl), None, None,
             )  # fmt: skip
     catalog = context.catalog
     for item in objects:

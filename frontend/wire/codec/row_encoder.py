@@ -195,8 +195,8 @@ def _tuple_factory(kinds: tuple[str, ...], places: tuple[int, ...], formats: tup
             f"            {statement}",
             f"            f{index} = {b'b' if format_code else b't'!r} + f{index}",
         ]
-    fields = "".join(f", f{index}" for index in range(len(kinds)))
-    lines += [f"        return b''.join((COUNT{fields}))", "    return encode"]
+    fields = ", ".join(f"f{index}" for index in range(len(kinds)))
+    lines += [f"        return b''.join((COUNT, {fields}))", "    return encode"]
     namespace: dict[str, Any] = {**_GLOBALS, "COUNT": Struct("!H").pack(len(kinds))}
     exec(compile("\n".join(lines) + "\n", f"<tuple encoder {' '.join(kinds)}>", "exec"), namespace)
     factory: Callable[..., Any] = namespace["factory"]

@@ -452,6 +452,28 @@ def test_a_dump_restores_the_grants(server: Server, admin: Connection) -> None:
     assert admin.execute(listed).fetchall() == [row for row in before if (row[4], row[5]) != ("t", "HISTORY")]
 
 
+def test_a_dump_restores_the_privileges_in_sys(server: Server, admin: Connection) -> None:
+    checks = []
+    for privilege, kind, name in (
+        ("SELECT", "table", "sys.journal"),
+        ("EXECUTE", "function", "sys.undo_sql(bigint)"),
+        ("USAGE", "schema", "sys"),
+    ):
+        admin.execute(f"REVOKE {privilege} ON {kind} {name} FROM PUBLIC; GRANT {privilege} ON {kind} {name} TO staff")
+        checks += [f"has_{kind}_privilege('{role}', '{name}', '{privilege}')" for role in ("eve", "staff")]
+    admin.execute(
+        "REVOKE ALL ON ALL ROUTINES IN SCHEMA sys FROM PUBLIC; GRANT ALL ON ALL TABLES IN SCHEMA sys TO staff"
+    )
+    dsn = f"{server.dsn} dbname={admin.info.dbname}"
+    admin.execute(f"CREATE DATABASE {admin.info.dbname}_2")
+    dumped = subprocess.run([client("pg_dump"), dsn], capture_output=True, check=True).stdout
+    subprocess.run([client("psql"), f"{dsn}_2", "--set=ON_ERROR_STOP=1"], input=dumped, check=True)
+    with server.connect(dbname=f"{admin.info.dbname}_2") as restored:
+        assert restored.execute(f"SELECT {', '.join(checks)}").fetchone() == (False, True) * 3
+        acls = "SELECT oid, relacl FROM pg_class UNION ALL SELECT oid, proacl FROM pg_proc"
+        assert restored.execute(acls).fetchall() == admin.execute(acls).fetchall()
+
+
 # ── Change streams ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -514,6 +536,51 @@ def test_a_consumer_resumes_without_the_privilege(server: Server, admin: Connect
         f"pg_logical_slot_get_binary_changes('{slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
     )
     assert value(eve, f"SELECT count(*) FROM {changes} WHERE get_byte(data, 0) = ascii('I')") == 2
+
+
+def create_slot(admin: Connection) -> str:
+    """Create a slot for all tables, and return the query for its messages."""
+    admin.execute("CREATE PUBLICATION p FOR ALL TABLES")
+    admin.execute("SELECT pg_create_logical_replication_slot(current_database(), 'pgoutput')")
+    options = "'proto_version', '1', 'publication_names', 'p'"
+    return f"SELECT data FROM pg_logical_slot_peek_binary_changes(current_database(), NULL, NULL, {options})"
+
+
+def test_a_table_without_columns_requires_select(server: Server, admin: Connection, eve: Connection) -> None:
+    peek, place = create_slot(admin), position(admin)
+    admin.execute(f"{TABLE}; {GRANT}; CREATE TABLE bare (); INSERT INTO bare DEFAULT VALUES")
+    for grant in ("GRANT HISTORY ON bare TO eve", "REVOKE HISTORY ON bare FROM eve; GRANT SELECT ON bare TO eve"):
+        admin.execute(grant)
+        assert "bare" not in streamed(server, admin, begin=str(place))
+        with pytest.raises(InsufficientPrivilege):
+            eve.execute(peek)
+
+
+@pytest.mark.parametrize("hide", ["REVOKE ALL ON u FROM eve", "ALTER TABLE u ENABLE ROW LEVEL SECURITY"])
+def test_rows_of_a_dropping_transaction_are_hidden(
+    server: Server, admin: Connection, eve: Connection, hide: str
+) -> None:
+    peek, place = create_slot(admin), position(admin)
+    admin.execute("CREATE TABLE t (id int); CREATE TABLE u AS SELECT 'open' v; GRANT SELECT, HISTORY ON t, u TO eve")
+    admin.execute(f"{hide}; UPDATE u SET v = '{SECRET}'; INSERT INTO u VALUES ('{SECRET}'); DROP TABLE u")
+    for reader in (admin, eve, admin):
+        for text in streamed(server, admin, reader.info.user, begin=str(place)), str(reader.execute(peek).fetchall()):
+            assert ("open" in text, SECRET in text) == (True, reader is admin)
+    assert SECRET not in str(eve.execute(f"SELECT after FROM sys.journal WHERE position > {place}").fetchall())
+
+
+def test_streams_hide_dropped_attributes(server: Server, admin: Connection) -> None:
+    admin.execute("CREATE TYPE c AS (ssn text, b text); CREATE DOMAIN d AS c; CREATE TYPE n AS (x d[])")
+    starts = [{"begin": str(position(admin))}]
+    row = f"ROW('{SECRET}', 'kept')::c"
+    admin.execute(f"CREATE TABLE t AS SELECT 1 id, {row} c, ROW(ARRAY[{row}::d, NULL])::n n; {GRANT}")
+    starts.append({"begin": str(position(admin)), "snapshot": "true"})
+    admin.execute("ALTER TYPE c DROP ATTRIBUTE ssn; ALTER TABLE t ALTER c TYPE text")
+    for start in starts:
+        text = streamed(server, admin, tables="t", **start)
+        assert (text.count(SECRET), text.count("(,kept)")) == (0, 2)
+    admin.execute("GRANT HISTORY ON t TO eve")
+    assert [streamed(server, admin, **start).count(SECRET) for start in starts] == [2, 2]
 
 
 def test_snapshot_cursors_do_not_show_a_dropped_key(server: Server, admin: Connection) -> None:
