@@ -19,7 +19,9 @@ import pytest
 from psycopg.pq import TransactionStatus
 
 from frontend.builtin.keywords import quote_identifier
-from frontend.sql.deparse.statements import deparse_expression
+from frontend.errors import SqlError
+from frontend.sql.deparse.layout import LayoutDeparser
+from frontend.sql.deparse.statements import Deparser, deparse_expression
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from tests.compat.differential import Side, parse_script
@@ -150,3 +152,19 @@ def test_script(boreal: Server, script: Path) -> None:
             side.ask(query)
     assert not any(found), "\n".join(filter(None, found))
     assert len(found) > 100 or script.stem not in SLICE
+
+
+def test_the_layout_of_a_dump_keeps_every_clause() -> None:
+    """Unlike the rows of a query, its text on one line also shows clauses such as FOR UPDATE."""
+    count = 0
+    for query in (query for script in SCRIPTS for query in parse_script(script.read_text())):
+        try:
+            statements = [each.statement for each in parse(query.sql)]
+        except SqlError:  # The scripts test syntax errors too.
+            continue
+        for node in [getattr(each, "query", each) for each in statements]:
+            if isinstance(node, ast.Select):
+                flat, laid_out = Deparser().query(node), LayoutDeparser().query(node)
+                assert "".join(laid_out.split()) == "".join(flat.split())
+                count += 1
+    assert count > 1000

@@ -221,7 +221,9 @@ class Removal:
         self._execute()
 
     def _covered(self, item: DropTarget) -> bool:
-        """Check whether `item` is part of a relation that is being dropped as a whole."""
+        """Check whether `item` is part of a relation or type that is being dropped as a whole."""
+        if item.kind == "attribute":
+            return DropTarget("type", item.oid) in self._chosen
         return (
             item.kind in ("column", "constraint", "policy", "trigger", "default")
             and DropTarget("relation", item.oid) in self._chosen

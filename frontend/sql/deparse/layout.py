@@ -48,7 +48,7 @@ class LayoutDeparser(Deparser):
         self.indentation += STEP
         if query.operation is None:
             text += " " + self._select(query)
-        text += self._order_and_limit(query)
+        text += self._final_clauses(query)
         self.indentation -= STEP
         return text
 
@@ -76,7 +76,7 @@ class LayoutDeparser(Deparser):
     def _leaf(self, query: Select) -> str:
         own = query.order_by or query.limit or query.offset or query.locking or query.with_
         text = self.query(query)
-        return f"({text})" if own and query.operation is None else text
+        return f"({text})" if own else text
 
     def _common_table(self, table: ast.CommonTable) -> str:
         columns = f"({', '.join(quote_identifier(name) for name in table.columns)})" if table.columns else ""

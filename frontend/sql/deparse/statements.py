@@ -87,17 +87,17 @@ class Deparser(ExpressionDeparser):
             parts.append(f"{self._branch(query.left, query)} {word} {self._branch(query.right, query)}")
         else:
             parts.append(self._select(query))
-        return " ".join([" ".join(parts) + self._order_and_limit(query), *map(_locking, query.locking)])
+        return " ".join(parts) + self._final_clauses(query)
 
-    def _order_and_limit(self, query: Select) -> str:
+    def _final_clauses(self, query: Select) -> str:
         text = self._line("ORDER BY " + self._sort_items(query.order_by), 2) if query.order_by else ""
         if query.offset is not None:
             text += self._line("OFFSET " + self._operand(query.offset), 1)
-        if query.limit is None:
-            return text
-        if query.with_ties:
-            return text + self._line(f"FETCH FIRST ({self.expression(query.limit)}) ROWS WITH TIES", 1)
-        return text + self._line("LIMIT " + self._operand(query.limit), 1)
+        if query.limit is not None and query.with_ties:
+            text += self._line(f"FETCH FIRST ({self.expression(query.limit)}) ROWS WITH TIES", 1)
+        elif query.limit is not None:
+            text += self._line("LIMIT " + self._operand(query.limit), 1)
+        return text + "".join([self._line(_locking(each), 1) for each in query.locking])
 
     def _branch(self, query: Select, parent: Select) -> str:
         """Format one side of a set operation, in parentheses if its clauses or precedence require them."""

@@ -109,3 +109,7 @@ DROP VIEW fields;
 DROP TABLE wide;
 DROP DOMAIN rising;
 DROP TYPE pair;
+-- The attributes of a type that is dropped too do not stand in the way.
+CREATE TYPE dropped_inner AS (a int);
+CREATE TYPE dropped_outer AS (c dropped_inner[]);
+DROP TYPE dropped_outer, dropped_inner;

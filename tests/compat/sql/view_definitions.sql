@@ -43,3 +43,12 @@ DROP TABLE circle_t;
 -- Function names that are keywords are quoted.
 CREATE VIEW keyword_calls AS SELECT left(s, 1), "right"(s, 1), "substring"(s, 2), "current_schema"(), replace(s, s, s) FROM (SELECT 'abc'::text AS s) words;
 SELECT pg_get_viewdef('keyword_calls');
+-- A dump keeps row locks, and the clauses of a nested set operation.
+CREATE TABLE queue (a int);
+CREATE VIEW next_job AS SELECT a FROM queue LIMIT 1 FOR UPDATE OF queue SKIP LOCKED;
+SELECT pg_get_viewdef('next_job');
+CREATE VIEW limited_branch AS (SELECT 1 AS a UNION SELECT 2 ORDER BY 1 LIMIT 1) UNION SELECT 3;
+SELECT pg_get_viewdef('limited_branch');
+CREATE VIEW scoped_branch AS (WITH queue AS (SELECT 1 AS a) SELECT a FROM queue UNION ALL SELECT 2) UNION ALL SELECT a FROM queue;
+DO $$BEGIN EXECUTE 'CREATE VIEW restored_branch AS' || pg_get_viewdef('scoped_branch'); END$$;
+SELECT * FROM restored_branch ORDER BY 1;
