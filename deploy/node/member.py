@@ -101,7 +101,7 @@ class Member(JournalPart):
         view_current = time.perf_counter()
         self.retention = self._retention()
         if self.view is not None:
-            replica.feeds.base = self.retention
+            replica.feeds.server.base = self.retention
             if not context.hosted_as:  # `boreal serve` restores earlier times from the base snapshot
                 self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
         context.disk.unwritten_bytes = partial(self._view_bytes, "rocksdb.cur-size-all-mem-tables")

@@ -24,8 +24,7 @@ peer may not have reapplied the removal.
 ahead of the Raft log, which would otherwise be treated as corruption. It is removed last.
 
 **If the peers no longer retain the needed events**, the member first fetches the base snapshot
-(`journal.feeds.base_transfer`),
-restarts, and continues from it.
+(`journal.feeds.base_transfer`), restarts, and continues from it.
 
 The adjudicator restarts at the end of the event log and reloads the events of the last window from it on demand.
 """
@@ -36,6 +35,7 @@ import asyncio
 import enum
 import logging
 from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
 from typing import Protocol
 
 from journal.configuration import Peer
@@ -43,7 +43,7 @@ from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
 from journal.feeds.base_transfer import BaseWanted
-from journal.feeds.remote_feed import Cut, FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRecords, FeedRefused
+from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRecords, FeedRefused
 from journal.log.event_log import EventLog
 
 logger = logging.getLogger(__name__)
@@ -128,7 +128,7 @@ class LaggingMember(Protocol):
         """Publish events that have been appended to the event log."""
         ...
 
-    async def continue_after(self, cut: Cut) -> None:
+    async def continue_after(self, cut: FeedCut) -> None:
         """Make the received events durable and resume Raft replication after `cut`, the last Raft entry they cover."""
         ...
 
@@ -184,18 +184,14 @@ class CatchUp:
         logger.info(
             "fetching the base snapshot from %s: no peer retains position %d", peer.name, member.events.position + 1
         )
-        stream = self._client.open(peer, member.events.position + 1, base=member.base_wanted)
-        try:
+        async with aclosing(self._client.open(peer, member.events.position + 1, base=member.base_wanted)) as stream:
             await member.take_base(peer, stream)
-        finally:
-            await stream.aclose()  # type: ignore[attr-defined]
 
     async def _from(self, peer: Peer, *, spares_leader: bool) -> bool:
         member = self._member
         events = member.events
-        stream = self._client.open(peer, events.position + 1, events.open_part)
         logger.info("catching up from %s, from position %d on", peer.name, events.position + 1)
-        try:
+        async with aclosing(self._client.open(peer, events.position + 1, events.open_part)) as stream:
             async for message in stream:
                 if not self._running():
                     return False
@@ -205,16 +201,12 @@ class CatchUp:
                         logger.info("%s is the leader: trying another member first", peer.name)
                         return False
                     adopt_timelines(events, message)
-                    continue
-                if isinstance(message, FeedRecords):
+                elif isinstance(message, FeedRecords):
                     await self._take(peer, message)
                     await asyncio.sleep(0)  # reading a frame that is already buffered does not yield
-                    continue
-                if isinstance(message, FeedCut):
+                elif isinstance(message, FeedCut):
                     await self._end(peer, message)
                     return True
-        finally:
-            await stream.aclose()  # type: ignore[attr-defined]
         return False
 
     async def _take(self, peer: Peer, message: FeedRecords) -> None:
@@ -247,9 +239,8 @@ class CatchUp:
         events = self._member.events
         if message.position != events.position or message.raft_index < events.raft_index:
             raise FeedRefused(f"{peer.name} is not ahead of this member")
-        cut = Cut(message.raft_index, message.raft_term, message.configuration, message.is_newest)
         try:
-            await self._member.continue_after(cut)
+            await self._member.continue_after(message)
         except StillVoter as error:
             if message.is_newest:
                 raise

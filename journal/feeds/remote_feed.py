@@ -23,19 +23,21 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator
-from typing import NamedTuple, Protocol
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 
 import msgspec
 
+from journal.adjudication.state_machine import StateMachine
 from journal.configuration import Configuration, Peer
-from journal.environment import Disk, Environment, WallClock
+from journal.environment import Environment
 from journal.errors import BorealError, CorruptData
 from journal.feeds.base_transfer import BaseEnd, BasePiece, BaseSnapshotProvider, BaseWanted, read_base
 from journal.frames import read_frame, write_frame
-from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
+from journal.log.event_log import EventLog, RecordBoundary
 from journal.log.timelines import Timelines
+from journal.raft.membership import Membership
 from journal.raft.transport import dial
+from journal.reads.closed_timestamp import ClosedTimestamp
 
 logger = logging.getLogger(__name__)
 
@@ -93,7 +95,7 @@ class FeedRecords(msgspec.Struct, array_like=True, tag=2):
 
 
 class FeedCut(msgspec.Struct, array_like=True, tag=3):
-    """The last message of a catch-up feed: all events up to this Raft entry were sent.
+    """The last message of a catch-up feed: all events up to this Raft entry were sent, so Raft resumes after it.
 
     `is_newest` is True if, according to the sender's leader, no configuration is newer than `configuration`. It is
     False while there is no leader.
@@ -118,98 +120,43 @@ class FeedRefused(BorealError):
         self.begins_later = begins_later
 
 
-class Cut(NamedTuple):
-    """The point at which a member can resume Raft replication: an entry, its term, and the configuration there.
-
-    `is_newest` is True if, according to the sender's leader, there is no newer configuration. It is False while there
-    is no leader.
-    """
-
-    raft_index: int
-    raft_term: int
-    configuration: Configuration
-    is_newest: bool
-
-
-class FeedSource(Protocol):
-    """The replica state that a feed server needs, implemented by a replica's `feeds`."""
-
-    @property
-    def events(self) -> EventLog:
-        """Return the event log."""
-        ...
-
-    @property
-    def frontier(self) -> tuple[int, int]:
-        """Return (position, commit_ts) of the last published event."""
-        ...
-
-    @property
-    def closed_us(self) -> int:
-        """Return the closed timestamp in µs, up to which no further event can appear."""
-        ...
-
-    @property
-    def configuration(self) -> Configuration:
-        """Return the cluster membership."""
-        ...
-
-    @property
-    def is_leader(self) -> bool:
-        """Check whether this replica is the leader."""
-        ...
-
-    @property
-    def disk(self) -> Disk:
-        """Return the disk that holds the base snapshot."""
-        ...
-
-    @property
-    def base(self) -> BaseSnapshotProvider | None:
-        """Return the provider of the base snapshot, or None if this member has none."""
-        ...
-
-    def cut(self) -> Cut:
-        """Return the point at which a member can resume Raft once it has all event log records up to that point."""
-        ...
-
-
 FeedMessage = FeedHeader | FeedRecords | FeedCut | BasePiece | BaseEnd
 _encode = msgspec.msgpack.Encoder().encode
 _decode_request = msgspec.msgpack.Decoder(FeedRequest).decode
 _decode_message = msgspec.msgpack.Decoder(FeedMessage).decode
 
 
-class _FeedWriter:
-    """Sends one feed's messages, throttled to the feed's share of the event loop's time."""
-
-    def __init__(self, writer: asyncio.StreamWriter, clock: WallClock, share: Callable[[], float]) -> None:
-        self.writer = writer
-        self._clock = clock
-        self._share = share
-        self._worked = 0.0
-
-    async def send(self, message: FeedRecords | BasePiece, began: float) -> None:
-        """Send a message prepared since `began` (monotonic seconds), then sleep to keep the feed within its share."""
-        write_frame(self.writer, _encode(message))
-        self._worked += self._clock.monotonic() - began
-        await self.writer.drain()
-        pause = self._worked * (1 / self._share() - 1)
-        if pause < PAUSE_SECONDS_MIN:
-            await asyncio.sleep(0)
-            return
-        self._worked = 0.0
-        await asyncio.sleep(min(pause, PAUSE_SECONDS_MAX))
-
-
 class FeedServer:
-    """Serves the feeds of one replica, at most `FEEDS_MAX` at a time."""
+    """Serves the feeds of one replica, at most `FEEDS_MAX` at a time.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, source: FeedSource, clock: WallClock) -> None:
-        self._loop = loop
-        self._clock = clock
-        self._source = source
+    Args:
+        leads: Checks whether the replica is the leader.
+        cut: Returns the newest cut, whose position the server fills in.
+
+    Attributes:
+        base: Provides the base snapshot. None on a witness.
+    """
+
+    def __init__(
+        self,
+        environment: Environment,
+        events: EventLog,
+        machine: StateMachine,
+        membership: Membership,
+        closed: ClosedTimestamp,
+        leads: Callable[[], bool],
+        cut: Callable[[], FeedCut],
+    ) -> None:
+        self._disk = environment.disk
+        self._monotonic = environment.clock.monotonic
+        self._events = events
+        self._machine = machine
+        self._membership = membership
+        self._closed = closed
+        self._leads = leads
+        self._cut = cut
         self._count = 0
+        self.base: BaseSnapshotProvider | None = None
 
     async def serve(self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one feed connection until it ends.
@@ -218,36 +165,38 @@ class FeedServer:
             OSError: The connection failed.
             ValueError: The peer sent an invalid request.
         """
-        request = _decode_request(await read_frame(reader))
-        refused = self._refusal(request)
-        source = self._source
-        begins_later = request.position < source.events.first_position
-        header = FeedHeader(refused, source.configuration, source.is_leader, begins_later, source.events.timelines)
+        request, events = _decode_request(await read_frame(reader)), self._events
+        refused, begins_later = self._refusal(request), request.position < events.first_position
+        header = FeedHeader(refused, self._membership.configuration, self._leads(), begins_later, events.timelines)
         write_frame(writer, _encode(header))
         if refused:
             logger.warning("refused a feed request from %s: %s", name, refused)
             await writer.drain()
             return
         self._count += 1
-        out = _FeedWriter(writer, self._clock, lambda: LOOP_SHARE / self._count)
         try:
-            if request.base is not BaseWanted.NOTHING:
-                await self._send_base(out, request.base)
+            if request.base is BaseWanted.NOTHING:
+                await self._send(writer, self._until_cut(request.position, request.parts_known))
+            elif request.base is BaseWanted.FILES and self.base is not None:
+                async with self.base.lend() as directory:
+                    await self._send(writer, read_base(self._disk, directory))
+                    write_frame(writer, _encode(BaseEnd(events.beginning)))
             else:
-                await self._until_cut(out, request.position, request.parts_known)
+                write_frame(writer, _encode(BaseEnd(events.beginning)))
+            await writer.drain()
         except (BorealError, IndexError) as error:  # the next events to send may have been removed
             logger.info("the feed to %s ended: %s", name, error)
         finally:
             self._count -= 1
 
     def _refusal(self, request: FeedRequest) -> str:
-        first, last = self._source.events.first_position, self._source.frontier[0]
+        first, last = self._events.first_position, self._machine.frontier.position
         if self._count >= FEEDS_MAX:
             return f"this member is already serving the maximum of {FEEDS_MAX} feeds"
         if request.base is BaseWanted.FILES:
-            if self._source.base is None:
+            if self.base is None:
                 return "this member has no base snapshot"
-            if request.needs_tables and not self._source.base.has_tables:
+            if request.needs_tables and not self.base.has_tables:
                 return 'this member has no tables; if no member has, the new one needs roles = ["journal"] too'
         if request.base is not BaseWanted.NOTHING:
             return ""
@@ -257,40 +206,45 @@ class FeedServer:
             return f"position {request.position} is ahead of this member's, which is {last}"
         return ""
 
-    async def _send_base(self, out: _FeedWriter, wanted: BaseWanted) -> None:
-        source = self._source
-        if wanted is BaseWanted.FILES and source.base is not None:
-            async with source.base.lend() as directory:
-                began = self._clock.monotonic()
-                for piece in read_base(source.disk, directory):
-                    await out.send(piece, began)
-                    began = self._clock.monotonic()
-                write_frame(out.writer, _encode(BaseEnd(source.events.beginning)))
-        else:
-            write_frame(out.writer, _encode(BaseEnd(source.events.beginning)))
-        await out.writer.drain()
+    async def _send(self, writer: asyncio.StreamWriter, messages: Iterator[FeedMessage]) -> None:
+        """Send the messages, and sleep between them to keep the feed within its share of the event loop's time."""
+        worked_seconds, began = 0.0, self._monotonic()
+        for message in messages:
+            write_frame(writer, _encode(message))
+            if isinstance(message, FeedCut):
+                return
+            worked_seconds += self._monotonic() - began
+            await writer.drain()
+            pause_seconds = worked_seconds * (self._count / LOOP_SHARE - 1)
+            if pause_seconds < PAUSE_SECONDS_MIN:
+                await asyncio.sleep(0)
+            else:
+                worked_seconds = 0.0
+                await asyncio.sleep(min(pause_seconds, PAUSE_SECONDS_MAX))
+            began = self._monotonic()
 
-    async def _until_cut(self, out: _FeedWriter, position: int, skip: int) -> None:
+    def _until_cut(self, position: int, skip: int) -> Iterator[FeedRecords | FeedCut]:
+        """Yield the records from `position` on, except the first `skip` parts, and then a recent cut."""
+        loop = asyncio.get_running_loop()
         while True:
-            cut = self._source.cut()
-            began = self._loop.time()
-            position = await self._send(out, position, cut.raft_index, skip)
+            cut, began = self._cut(), loop.time()
+            position = yield from self._records(position, cut.raft_index, skip)
             skip = 0
-            if self._loop.time() - began < _CUT_SECONDS_MAX:
+            if loop.time() - began < _CUT_SECONDS_MAX:
                 break
             # Sending took so long that the Raft logs may have been compacted past this cut, so continue to a newer one.
-        message = FeedCut(cut.raft_index, cut.raft_term, position - 1, cut.configuration, cut.is_newest)
-        write_frame(out.writer, _encode(message))
-        await out.writer.drain()
+        cut.position = position - 1
+        yield cut
 
-    async def _send(self, out: _FeedWriter, position: int, index_max: int, skip: int) -> int:
-        """Send the available records from `position` on, except the first `skip` parts. Return the next position."""
+    def _records(self, position: int, index_max: int, skip: int) -> Generator[FeedRecords, None, int]:
+        """Yield the records of published events up to the Raft index `index_max`. Return the next position."""
         place: RecordBoundary | None = None
-        while position <= self._source.frontier[0]:
-            began = self._clock.monotonic()
+        while position <= (end := self._machine.frontier.position):
             batch: list[tuple[int, int, bytes]] = []
             size = 0
-            for record, last, is_complete, behind in _records_until(self._source, position, place, index_max):
+            for record, last, is_complete, behind in self._events.records(position, place, read_bytes=BATCH_BYTES):
+                if last > end or record.index > index_max:
+                    break
                 place = behind
                 if skip:
                     skip -= 1
@@ -300,21 +254,10 @@ class FeedServer:
                 position = last + is_complete
                 if size >= BATCH_BYTES:
                     break
-            await out.send(FeedRecords(batch, self._source.closed_us), began)
+            yield FeedRecords(batch, self._closed.closed_us)
             if not batch:
                 break
         return position
-
-
-def _records_until(
-    source: FeedSource, position: int, after: RecordBoundary | None, index_max: int
-) -> Iterator[LocatedRecord]:
-    """Yield the records of published events from `position` on, up to Raft index `index_max`."""
-    end = source.frontier[0]
-    for found in source.events.records(position, after, read_bytes=BATCH_BYTES):
-        if found.last > end or found.record.index > index_max:
-            return
-        yield found
 
 
 class FeedClient:
@@ -333,7 +276,7 @@ class FeedClient:
 
     async def open(
         self, peer: Peer, position: int, parts_known: int = 0, *, base: BaseWanted = BaseWanted.NOTHING
-    ) -> AsyncIterator[FeedMessage]:
+    ) -> AsyncGenerator[FeedMessage, None]:
         """Request a peer's event log from `position` on, and yield a header, messages with records, and a cut.
 
         Args:

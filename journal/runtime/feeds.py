@@ -9,10 +9,10 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable
 
-from journal.adjudication.state_machine import Frontier, StateMachine
+from journal.adjudication.state_machine import StateMachine
 from journal.clock import HybridClock
-from journal.configuration import Configuration, Peer
-from journal.environment import Disk, Environment
+from journal.configuration import Peer
+from journal.environment import Environment
 from journal.errors import NodeFatal
 from journal.event import Event, Outcome, Verdict
 from journal.feeds.base_transfer import (
@@ -20,7 +20,6 @@ from journal.feeds.base_transfer import (
     BaseEnd,
     BasePiece,
     BaseReceived,
-    BaseSnapshotProvider,
     BaseWanted,
     BaseWriter,
     write_received,
@@ -34,7 +33,7 @@ from journal.feeds.catch_up import (
     remove_mark,
     write_mark,
 )
-from journal.feeds.remote_feed import Cut, FeedClient, FeedHeader, FeedMessage, FeedRefused
+from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRefused, FeedServer
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.raft.consensus import Consensus
@@ -54,8 +53,7 @@ from journal.settings import ReplicaSettings
 class Feeds:
     """One replica's two roles in feeds: serving them to peers, and catching up from a peer.
 
-    The interfaces are `journal.feeds.remote_feed.FeedSource` and the one that `journal.feeds.catch_up` requires of a
-    lagging replica.
+    Implements `journal.feeds.catch_up.LaggingMember`.
 
     Args:
         tls: Context for connecting to peers, or None for plain TCP.
@@ -63,7 +61,7 @@ class Feeds:
 
     Attributes:
         events: The event log.
-        base: Provides base snapshots to other members; None on a witness.
+        server: Serves the peers' requests.
     """
 
     def __init__(
@@ -97,7 +95,6 @@ class Feeds:
         self._membership = membership
         self._forwarder = forwarder
         self._applier = applier
-        self._reads = reads
         self._members = members
         self._keeper = keeper
         self._tls = tls
@@ -105,31 +102,13 @@ class Feeds:
         self._joins = False
         self._task: asyncio.Task[None] | None = None
         self.events = events
-        self.base: BaseSnapshotProvider | None = None
+        self.server = FeedServer(
+            environment, events, machine, membership, reads.closed, lambda: consensus.is_leader, self.cut
+        )
 
     # ---- serving feeds ----------------------------------------------------------------------------------------------
 
-    @property
-    def frontier(self) -> Frontier:
-        """Return the position and commit timestamp of the last published event."""
-        return self._machine.frontier
-
-    @property
-    def closed_us(self) -> int:
-        """Return the closed timestamp in µs: this node will publish no further event at or below it."""
-        return self._reads.closed.closed_us
-
-    @property
-    def configuration(self) -> Configuration:
-        """Return the current cluster configuration."""
-        return self._membership.configuration
-
-    @property
-    def is_leader(self) -> bool:
-        """Return whether this node is running and is the leader."""
-        return self._lifetime.running and self._consensus.is_leader
-
-    def cut(self) -> Cut:
+    def cut(self) -> FeedCut:
         """Return the Raft entry after which a member that has this node's events can resume Raft replication.
 
         Raises:
@@ -148,12 +127,7 @@ class Feeds:
             self._consensus.leader_name is not None and self._log.term_of(applied) == self._consensus.raftCurrentTerm
         )
         is_newest = knows and configuration == self._membership.at(applied)
-        return Cut(index, self._log.term_of(index), configuration, is_newest)
-
-    @property
-    def disk(self) -> Disk:
-        """Return the disk that holds the journal."""
-        return self._environment.disk
+        return FeedCut(index, self._log.term_of(index), 0, configuration, is_newest)
 
     def notify_behind(self, name: str) -> None:
         """Notify a peer that the entries it needs have been compacted. Leader only."""
@@ -264,7 +238,7 @@ class Feeds:
         if self._transport.is_paused:
             raise FeedRefused("this member's disk is full")
 
-    async def continue_after(self, cut: Cut) -> None:
+    async def continue_after(self, cut: FeedCut) -> None:
         """Finish catch-up and resume Raft replication after the Raft entry that `cut` names.
 
         The event log must have all events up to that entry.
@@ -293,7 +267,7 @@ class Feeds:
         self._applier.on_progress()
         self._wake()
 
-    def _begin_after(self, cut: Cut) -> None:
+    def _begin_after(self, cut: FeedCut) -> None:
         index, log = cut.raft_index, self._log
         if not log.first_index <= index <= log.last_index or log.term_of(index) != cut.raft_term:
             log.begin_after(index, cut.raft_term)

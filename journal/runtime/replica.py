@@ -40,7 +40,6 @@ from journal.environment import Environment
 from journal.errors import BorealError, NodeFatal
 from journal.event import Outcome, Proposal, Verdict
 from journal.feeds.catch_up import CatchUpMarker
-from journal.feeds.remote_feed import FeedServer
 from journal.log.event_log import EventLog
 from journal.log.fsync import synchronizer_for
 from journal.log.raft_log import RaftLog
@@ -376,7 +375,7 @@ class Replica:
         transport.applied = lambda: applier.index
         transport.on_turned_away = members.on_turned_away
         transport.on_side_message = self._on_side_message
-        transport.on_feed = FeedServer(self.lifetime.loop, self.feeds, self.environment.clock).serve
+        transport.on_feed = self.feeds.server.serve
         applier.on_membership = members.on_applied
         applier.on_progress = self.reads.on_progress
         applier.start_compaction = self.keeper.begin

@@ -77,7 +77,7 @@ async def forgetful(cluster: Cluster) -> int:
         ]
         await replica.keeper.remove_events(removable[-1 - number % 2])
         if number not in cluster.witnesses:
-            replica.feeds.base = Keeper(cluster.disks[number])
+            replica.feeds.server.base = Keeper(cluster.disks[number])
     return max(replica.events.first_position for replica in cluster.replicas.values())
 
 
@@ -133,8 +133,8 @@ def test_only_a_member_without_tables_gets_a_base_snapshot_without_tables() -> N
         cluster = Cluster(3, **OPTIONS)
         await forgetful(cluster)
         source = cluster.replicas[0]
-        assert isinstance(source.feeds.base, Keeper)
-        source.feeds.base.has_tables = False
+        assert isinstance(source.feeds.server.base, Keeper)
+        source.feeds.server.base.has_tables = False
         client = FeedClient(source.environment, source.settings.cluster, cluster.replicas[1].settings.name)
         (peer,) = [each for each in cluster.replicas[1].transport.peers if each.name == source.settings.name]
 
