@@ -272,6 +272,12 @@ class VersionedStore:
                 return True
         return False
 
+    def version_if_changed(self, key: bytes, since: int, newest: int) -> tuple[int, bytes] | None:
+        """Return `get_version` at the frontier `newest`, or possibly None if `key` was not written after `since`."""
+        recent = self.recent
+        version = recent.young.get(key) or recent.older.get(key)
+        return self.get_version(key, newest) if version is None and recent.known_since > since else version
+
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
         """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None.
 

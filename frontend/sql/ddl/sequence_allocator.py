@@ -34,7 +34,7 @@ import struct
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -45,9 +45,6 @@ from journal.event import Outcome, Proposal, Verdict, WriteKind
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Sequence, is_temporary
 from storage.encoding import keys
-
-if TYPE_CHECKING:
-    from storage.mvcc.store import VersionedStore
 
 BLOCK_MIN = 32
 BLOCK_MAX = 65_536
@@ -139,11 +136,17 @@ def state_row(sequence: Sequence, last: int, is_called: bool) -> tuple[bytes, by
     return state_key(sequence.oid, sequence.generation), _encode(StoredPosition(last, is_called))
 
 
+class StateRows(Protocol):
+    """Reads the state rows of sequences, as `storage.mvcc.store.VersionedStore` does."""
+
+    def version_if_changed(self, key: bytes, since: int, newest: int) -> tuple[int, bytes] | None: ...
+
+
 class View(Protocol):
     """The part of the node's storage view that the allocator reads."""
 
     @property
-    def store(self) -> VersionedStore: ...
+    def store(self) -> StateRows: ...
 
     @property
     def snapshot(self) -> int: ...
@@ -222,10 +225,7 @@ class SequenceState:
     def _refresh(self) -> None:
         """Load the state row if it has changed. Hot path: called for every nextval."""
         view = self._view
-        recent = view.store.recent
-        version = recent.young.get(self.key) or recent.older.get(self.key)
-        if version is None and recent.known_since > self._known_through:
-            version = view.store.get_version(self.key, view.snapshot)
+        version = view.store.version_if_changed(self.key, self._known_through, view.snapshot)
         self._known_through = view.snapshot
         if version is not None and version[0] != self._row_ts:
             self._take_row(*version)
