@@ -321,9 +321,9 @@ def certificate_expiry_times(config: Config) -> dict[str, float]:
 
     An unreadable file is logged and omitted. Reloading the node reports the reason.
     """
-    found = {}
+    found, settings = {}, config.by_name()
     for setting in ("peer_ca_file", "peer_certificate_file", "tls_certificate_file", "tls_client_ca_file"):
-        file = getattr(config, setting)
+        file = settings[setting]
         if file:
             try:
                 certificates = x509.load_pem_x509_certificates(Path(file).read_bytes())

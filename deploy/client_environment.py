@@ -95,15 +95,15 @@ def publish_for_node(config: Config, port: int, *, shows_secret: bool) -> str:
     A configured `access_keys_file` belongs to the operator, so no key is added to it or copied from it.
     """
     variables = client_variables(
-        key=None if config.access_keys_file else admin_key(AccessKeys(config.access_keys_path), config.arn),
+        key=None if config.access.access_keys_file else admin_key(AccessKeys(config.access_keys_path), config.arn),
         region=config.aws_region,
-        host=config.pg_host,
+        host=config.ports.pg_host,
         port=port,
         tls=LocalTls.of(config.local_ca_directory) if config.local_ca_directory else None,
         endpoint=config.endpoint_name,
     )
     return (
-        f"{publish(variables, Path(config.data_directory), shows_secret=shows_secret)}\n"
+        f"{publish(variables, Path(config.node.data_directory), shows_secret=shows_secret)}\n"
         "Clients that do not use libpq, such as asyncpg and those for Node.js, also need this line in /etc/hosts:\n\n"
         f"{variables['PGHOSTADDR']} {config.endpoint_name}"
     )

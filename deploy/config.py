@@ -1,7 +1,7 @@
 """Node settings, read from a TOML file, then `BOREAL_*` environment variables, then flags, and validated by one model.
 
 An unknown key or invalid value raises a ConfigError that names the setting and its source. Setting names end with their
-unit.
+unit. Within the program, the settings are grouped into sections, and code that needs only one section receives that.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import asdict, astuple, fields
 
 from deploy.logs import LogFormat
 from journal.configuration import MEMBERS_MAX, Peer
@@ -63,8 +64,8 @@ class MemberSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     witness: bool = False
 
 
-class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """All settings of a node, with their defaults.
+class NodeSettings(msgspec.Struct, frozen=True):
+    """The identity of a node, its roles, and its cluster.
 
     Attributes:
         data_directory: Directory for the journal and the storage view. It is created if missing, and only one node can
@@ -101,136 +102,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         peer_tls: `mutual` encrypts connections between members and authenticates both sides with certificates. `off`
             disables TLS and is allowed only on loopback addresses.
         peer_ca_file, peer_certificate_file, peer_key_file: PEM files for TLS between members, created by `boreal cert`.
-        heartbeat_ms: Interval between the leader's heartbeats.
-        election_ms: Election timeout. A leader that is silent for between one and two times this long is replaced. The
-            leader lease is derived from this value and is shorter.
-        leader_preferred: Name of the member that should be the leader whenever possible. Must be the same on every
-            node.
-        fast_commit: With three voters, acknowledge a COMMIT in the non-leader full region after one round trip.
-        commit_lead_ms: How far commit timestamps run ahead of the clock, so that strong reads on the `clock` read path
-            need not wait.
-        read_path: How a transaction makes sure that its snapshot includes all earlier commits. `auto` uses the leader
-            lease (`local`) if this node holds it, otherwise `clock` if the clock error is known and small, otherwise
-            `index`. `local` is like `auto` but never uses the clock. `index` always asks the leader. `clock` uses the
-            clock whenever its error is known, even on the leader.
-        clock_error_us: Upper bound on the clock error of every member. -1 uses the error that this host's kernel
-            reports for its own clock.
-        closed_ms: Interval at which the leader publishes the closed timestamp, up to which no further commit can
-            appear. 0 sends it with the heartbeats.
-        join_seconds: How long a starting member waits to find a leader and catch up on the commits it missed.
-        faults_file: For testing. JSON file with the network delays, partitions, clock skew and disk faults to inject on
-            this node, as written by `boreal cluster`.
-        pg_host, pg_port: Address and port of the PostgreSQL listener. Port 0 picks a free port.
-        pg_port_shared: Share the PostgreSQL port with other nodes that the same user runs on this host. The kernel
-            distributes connections among them.
-        pg_socket_directory: Directory of the Unix socket `.s.PGSQL.PORT`. Empty means the data directory.
-        http_host, http_port: Address and port of the HTTP listener, which serves health checks, metrics, the change
-            stream and SQL.
-        http_allowed_hosts: Host names by which clients reach the HTTP port, besides `localhost`, IP addresses and
-            `http_host`. To prevent DNS rebinding, `trust` does not apply to requests for other names, and they are
-            refused on loopback unless they use TLS.
-        http_allowed_origins: Origins, such as `https://app.example.com`, whose web pages may use the HTTP port.
-        http_sql_request_bytes_max: Maximum size of the body of a `POST /sql` request, and of a WebSocket message that
-            carries the PostgreSQL protocol.
-        http_sql_result_bytes_max, http_sql_rows_max: Maximum size of all results of a `POST /sql` request, in bytes of
-            JSON and in rows. A request that exceeds either fails and is rolled back.
-        http_sql_seconds_max: Time limit of a `POST /sql` request.
-        tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
-            they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
-            clients cannot verify, and a node of a dsql profile creates a local CA.
-        tls_required: Require TLS for clients on other machines.
-        tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`. Do not use the
-            members' CA.
-        authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
-            `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
-            the node can log in as any role, and other users as the role with their user name. The dsql
-            profiles are like `scram`, but require TLS and an IAM token in place of a password.
-        hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
-            `authentication` (see docs/guides/secure.md). Empty means no file.
-        ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
-        token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
-        access_keys_file: File with the access keys that verify IAM tokens (see docs/guides/iam.md). Empty means
-            `access-keys.json` in the data directory. Changes to the file take effect immediately.
-        cluster_policy_file: JSON file with the cluster policy for IAM logins. An empty file means no policy. Changes to
-            the file take effect immediately, and IAM logins are refused while it is missing or invalid.
-        cluster_arn: ARN of the cluster, `arn:aws:dsql:REGION:ACCOUNT:cluster/ID`. Empty means an ID derived from
-            `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
-        endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
-        endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
-        kms_key: The key that protects the data directory and its backups (see docs/guides/encryption.md):
-            `arn:aws:kms:REGION:ACCOUNT:key/ID`, `vault:MOUNT/NAME` or `file:/PATH`. Empty means no encryption.
-        kms_check_seconds: Interval at which the node asks whether it may still use `kms_key`. It stops at a refusal.
-        kms_grace_seconds: How long the node keeps running after the last answer of a KMS that cannot be reached.
-        retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
-        journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
-            forever. Older events are removed, also on a node without writes, unless a replication slot or an open
-            transaction needs them.
-        journal_bytes_max: Maximum total size of the events in the journal. The oldest are removed first, regardless of
-            age. 0 means no limit.
-        disk_reserve_bytes: Free disk space at which a member refuses writes (see docs/guides/disk-space.md). -1 means 1
-            GiB, or a quarter of a file system that is smaller than 4 GiB. With 0, writes go on until the disk is full.
-        slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events
-            that it needs from the last `retention_hours` are always kept. Corresponds to PostgreSQL's
-            max_slot_wal_keep_size.
-        range_bytes_max: Size above which a key range is split. Use the same value on members and storage nodes.
-        range_replicas: Number of replicas of each range in each region that has storage nodes. Must be the same on
-            every member.
-        storage_timeout_seconds: How long a read at a stateless gateway waits for the storage nodes before its statement
-            fails with 57P03.
-        replica_lost_seconds: How long a storage node may be unreachable before its replicas are rebuilt on others.
-        conflict_window_seconds: Maximum time between a SERIALIZABLE transaction's snapshot and its COMMIT, if other
-            transactions write in the meantime.
-        transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
-            large transaction is written to disk before it commits, on this node and in the journals of all members.
-        transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
-        temporary_bytes_max: Maximum total memory for the temporary tables of all sessions.
-        connections_max: Maximum number of concurrent client connections. It is lowered if the file descriptor limit is
-            too small (see docs/guides/deploy.md). Corresponds to PostgreSQL's max_connections.
-        superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
-        authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
-            authentication_timeout.
-        memory_bytes: Maximum memory of the node with its forked workers, at least 256 MiB. 0 means 80 % of the host's
-            memory or of the control group's limit. Below 2 GiB, the defaults of `cache_bytes`, `copy_bytes_max`,
-            `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the limit, the largest
-            statements and sessions fail with 53200 (see docs/guides/monitor.md).
-        cache_bytes: Memory for caching recently read file blocks, rows and columns.
-        analytics_bytes_max: Maximum memory for the columns and queries of the DuckDB process, which is started for the
-            first analytical query (see docs/guides/analytics.md). 0 means a quarter of `memory_bytes`.
-        copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
-            own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
-            the main process, where one that does not yield blocks the others.
-        copy_bytes_max: Maximum memory for a statement in a forked worker, not counting memory shared with the main
-            process.
-        slice_ms_max: CPU time after which a statement that has not yielded is offloaded to a forked worker. 0 offloads
-            every eligible statement immediately, for testing.
-        optimizations_off: Names of the optimizations to disable on this node, or `all` (see optimizations.md). For
-            diagnosis and testing. Results do not change, but statements may become much slower.
-        check_plans: Debug mode that raises an internal error if a plan has lost an outer reference, duplicated a
-            volatile call, moved a condition past a security barrier, or writes with an outdated schema. It is slower.
-        busy_poll_us: How long the node polls for a client's next message before it sleeps. 0 disables busy polling.
-        journal_segment_bytes: Size of a Raft log file. The Raft log is compacted when it exceeds two files, and event
-            log files are twice this size. The first file of each log has 1 MiB, and each further one doubles until it
-            reaches this size. It is limited to 1/64 of the file system, because a file is allocated as a whole.
-        journal_compressed: Compress large transactions in the event log, to about a fifth of their size. Builds older
-            than 20 December 2026 cannot read compressed events, so a node that has had this enabled cannot be
-            downgraded to them.
-        drain_seconds: How long open transactions may take to finish after SIGTERM.
-        idle_exit_seconds: Stop the node after it has had no client for this long, unless an index build or a webhook
-            needs it. Intended for gateways, which systemd restarts on the next connection. 0 disables this.
-        fork_gateways: On a stateless gateway, run as many gateway processes as the load needs, behind the same ports.
-            `idle_exit_seconds` then applies to the last one. Limits such as `connections_max` and `cache_bytes` apply
-            to each. If `peer_port` is set, they use that port and the following ones.
-        gateways_max: With `fork_gateways`, the maximum number of gateway processes. 0 means the number of cores.
-        monitor_port: With `fork_gateways`, a further port on `http_host` for health checks and metrics, which never
-            starts a gateway, as HTTPS on `http_port` does. It serves HTTPS if the node has a certificate, and plain
-            HTTP otherwise. 0 means none.
-        log_level: Minimum level of the messages that the node logs to standard error.
-        log_format: `text`, or `json` for one object per line. When logging to journald, each line is also prefixed with
-            its priority.
-        audit_log: Log logins, failed logins, DDL, changes to roles and privileges, and denied statements, regardless of
-            `log_level`.
-        log_lock_waits: Log the waiting and the blocking session when a lock wait exceeds the session's
-            `deadlock_timeout`.
     """
 
     data_directory: str = "./boreal-data"
@@ -252,80 +123,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     peer_ca_file: str = ""
     peer_certificate_file: str = ""
     peer_key_file: str = ""
-    heartbeat_ms: Annotated[int, Meta(ge=5, le=10_000)] = 100
-    election_ms: Annotated[int, Meta(ge=50, le=60_000)] = 600
-    leader_preferred: str = ""
-    fast_commit: bool = False
-    commit_lead_ms: Annotated[float, Meta(ge=0, le=1000)] = 0.0
-    read_path: Literal["auto", "local", "index", "clock"] = "auto"
-    clock_error_us: Annotated[int, Meta(ge=-1)] = -1
-    closed_ms: Duration = 0.0
-    join_seconds: Duration = 10.0
-    faults_file: str = ""
-    pg_host: str = "127.0.0.1"
-    pg_port: Port = 5433
-    pg_port_shared: bool = False
-    pg_socket_directory: str = ""
-    http_host: str = "127.0.0.1"
-    http_port: Port = 8433
-    http_allowed_hosts: tuple[Annotated[str, Meta(pattern=r"^[\w.-]+$")], ...] = ()
-    http_allowed_origins: tuple[Annotated[str, Meta(pattern=r"^[a-z-]+://[^/*\s]+$")], ...] = ()
-    http_sql_request_bytes_max: Annotated[int, Meta(ge=1 << 10, le=1 << 29)] = 10 << 20
-    http_sql_result_bytes_max: Positive = 10 << 20
-    http_sql_rows_max: Positive = 100_000
-    http_sql_seconds_max: Annotated[float, Meta(ge=0.1, le=86_400)] = 60.0
-    tls_certificate_file: str = ""
-    tls_key_file: str = ""
-    tls_required: bool = True
-    tls_client_ca_file: str = ""
-    authentication: Literal["trust-loopback", "scram"] = "trust-loopback"
-    hba_file: str = ""
-    ident_file: str = ""
-    token_keys_file: str = ""
-    access_keys_file: str = ""
-    cluster_policy_file: str = ""
-    cluster_arn: ClusterArn | Literal[""] = ""
-    endpoint: HostName | Literal[""] = ""
-    endpoint_domain: HostName = "on.aws"
-    kms_key: str = ""
-    kms_check_seconds: Annotated[float, Meta(ge=0.1, le=86_400)] = 60.0
-    kms_grace_seconds: Duration = 3600.0
-    retention_hours: Duration = 24.0
-    journal_retention_hours: Duration = 0.0
-    journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
-    disk_reserve_bytes: Annotated[int, Meta(ge=-1)] = -1
-    slot_bytes_max: Annotated[int, Meta(ge=0)] = 10 << 30
-    range_bytes_max: Annotated[int, Meta(ge=1 << 10)] = 1 << 30
-    range_replicas: Annotated[int, Meta(ge=1, le=16)] = 2
-    storage_timeout_seconds: Annotated[float, Meta(ge=0.1, le=3600)] = 10.0
-    replica_lost_seconds: Annotated[float, Meta(ge=1, le=1_000_000)] = 60.0
-    conflict_window_seconds: Positive = 300
-    transaction_bytes_max: Positive = 16 << 30
-    transaction_memory_bytes: Positive = 64 << 20
-    temporary_bytes_max: Positive = 512 << 20
-    connections_max: Positive = 1000
-    superuser_reserved_connections: Annotated[int, Meta(ge=0)] = 3
-    authentication_seconds: Annotated[int, Meta(ge=1, le=600)] = 60
-    memory_bytes: Annotated[int, Meta(ge=0)] = 0
-    cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
-    analytics_bytes_max: Annotated[int, Meta(ge=0, le=1 << 50)] = 0
-    copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
-    copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
-    slice_ms_max: Annotated[float, Meta(ge=0, le=1000)] = 12.0
-    optimizations_off: tuple[str, ...] = ()
-    check_plans: bool = False
-    busy_poll_us: Annotated[int, Meta(ge=0, le=10_000)] = 50
-    journal_segment_bytes: Annotated[int, Meta(ge=64 << 10, le=1 << 30)] = 32 << 20
-    journal_compressed: bool = True
-    drain_seconds: Duration = 10.0
-    idle_exit_seconds: Duration = 0.0
-    fork_gateways: bool = False
-    gateways_max: Annotated[int, Meta(ge=0, le=len(LEASED_NODES))] = 0
-    monitor_port: Port = 0
-    log_level: Literal["debug", "info", "warning", "error"] = "info"
-    log_format: LogFormat = "text"
-    audit_log: bool = False
-    log_lock_waits: bool = False
 
     @property
     def name(self) -> str:
@@ -338,48 +135,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return next((member for member in self.members if member.name == self.name), None)
 
     @property
-    def is_reachable(self) -> bool:
-        """Check whether the node listens for clients on a non-loopback address."""
-        hosts = [self.http_host, self.pg_host] if self.runs_sql else [self.http_host]
-        return not all(map(is_loopback, hosts))
-
-    @property
     def peer_cluster(self) -> str:
         """Return the cluster's name among its nodes and in its backup, which includes the generation."""
         return self.cluster if self.generation == 1 else f"{self.cluster} (generation {self.generation})"
-
-    @property
-    def arn(self) -> str:
-        """Return the cluster's ARN. The default follows from the settings, so it survives a restore or a new CI job."""
-        identifier = base64.b32encode(hashlib.sha256(self.cluster.encode()).digest()).decode().lower()[:26]
-        region = "us-east-1" if self.region == "local" else self.region.lower()
-        return self.cluster_arn or f"arn:aws:dsql:{region}:000000000000:cluster/{identifier}"
-
-    @property
-    def aws_region(self) -> str:
-        """Return the region that IAM tokens must be signed for."""
-        return self.arn.split(":")[3]
-
-    @property
-    def cluster_id(self) -> str:
-        """Return the identifier in the cluster's ARN."""
-        return self.arn.rpartition("/")[2]
-
-    @property
-    def endpoint_name(self) -> str:
-        """Return the host name that IAM tokens must be signed for."""
-        return self.endpoint or f"{self.cluster_id}.dsql.{self.aws_region}.{self.endpoint_domain}"
-
-    @property
-    def access_keys_path(self) -> Path:
-        """Return the file of access keys."""
-        return Path(self.access_keys_file or f"{self.data_directory}/access-keys.json")
-
-    @property
-    def local_ca_directory(self) -> Path | None:
-        """Return the directory of the CA that the node creates for itself, or None if it has none."""
-        has_local_ca = self.profile != "postgres" and not self.tls_certificate_file
-        return Path(self.data_directory) / "tls" if has_local_ca else None
 
     @property
     def kind(self) -> NodeKind:
@@ -425,6 +183,382 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         """Return the founding members other than this node."""
         return [Peer(each.name, each.host, each.port, each.witness) for each in self.members if each.name != self.name]
 
+    @property
+    def peer_files(self) -> tuple[str, str, str]:
+        """Return the paths of the CA's certificate, the node's certificate and its key."""
+        return self.peer_ca_file, self.peer_certificate_file, self.peer_key_file
+
+
+class ConsensusSettings(msgspec.Struct, frozen=True):
+    """The timing of elections, commits and strong reads.
+
+    Attributes:
+        heartbeat_ms: Interval between the leader's heartbeats.
+        election_ms: Election timeout. A leader that is silent for between one and two times this long is replaced. The
+            leader lease is derived from this value and is shorter.
+        leader_preferred: Name of the member that should be the leader whenever possible. Must be the same on every
+            node.
+        fast_commit: With three voters, acknowledge a COMMIT in the non-leader full region after one round trip.
+        commit_lead_ms: How far commit timestamps run ahead of the clock, so that strong reads on the `clock` read path
+            need not wait.
+        read_path: How a transaction makes sure that its snapshot includes all earlier commits. `auto` uses the leader
+            lease (`local`) if this node holds it, otherwise `clock` if the clock error is known and small, otherwise
+            `index`. `local` is like `auto` but never uses the clock. `index` always asks the leader. `clock` uses the
+            clock whenever its error is known, even on the leader.
+        clock_error_us: Upper bound on the clock error of every member. -1 uses the error that this host's kernel
+            reports for its own clock.
+        closed_ms: Interval at which the leader publishes the closed timestamp, up to which no further commit can
+            appear. 0 sends it with the heartbeats.
+        join_seconds: How long a starting member waits to find a leader and catch up on the commits it missed.
+        faults_file: For testing. JSON file with the network delays, partitions, clock skew and disk faults to inject on
+            this node, as written by `boreal cluster`.
+    """
+
+    heartbeat_ms: Annotated[int, Meta(ge=5, le=10_000)] = 100
+    election_ms: Annotated[int, Meta(ge=50, le=60_000)] = 600
+    leader_preferred: str = ""
+    fast_commit: bool = False
+    commit_lead_ms: Annotated[float, Meta(ge=0, le=1000)] = 0.0
+    read_path: Literal["auto", "local", "index", "clock"] = "auto"
+    clock_error_us: Annotated[int, Meta(ge=-1)] = -1
+    closed_ms: Duration = 0.0
+    join_seconds: Duration = 10.0
+    faults_file: str = ""
+
+
+class PortSettings(msgspec.Struct, frozen=True):
+    """The PostgreSQL and HTTP ports.
+
+    Attributes:
+        pg_host, pg_port: Address and port of the PostgreSQL listener. Port 0 picks a free port.
+        pg_port_shared: Share the PostgreSQL port with other nodes that the same user runs on this host. The kernel
+            distributes connections among them.
+        pg_socket_directory: Directory of the Unix socket `.s.PGSQL.PORT`. Empty means the data directory.
+        http_host, http_port: Address and port of the HTTP listener, which serves health checks, metrics, the change
+            stream and SQL.
+        http_allowed_hosts: Host names by which clients reach the HTTP port, besides `localhost`, IP addresses and
+            `http_host`. To prevent DNS rebinding, `trust` does not apply to requests for other names, and they are
+            refused on loopback unless they use TLS.
+        http_allowed_origins: Origins, such as `https://app.example.com`, whose web pages may use the HTTP port.
+        http_sql_request_bytes_max: Maximum size of the body of a `POST /sql` request, and of a WebSocket message that
+            carries the PostgreSQL protocol.
+        http_sql_result_bytes_max, http_sql_rows_max: Maximum size of all results of a `POST /sql` request, in bytes of
+            JSON and in rows. A request that exceeds either fails and is rolled back.
+        http_sql_seconds_max: Time limit of a `POST /sql` request.
+    """
+
+    pg_host: str = "127.0.0.1"
+    pg_port: Port = 5433
+    pg_port_shared: bool = False
+    pg_socket_directory: str = ""
+    http_host: str = "127.0.0.1"
+    http_port: Port = 8433
+    http_allowed_hosts: tuple[Annotated[str, Meta(pattern=r"^[\w.-]+$")], ...] = ()
+    http_allowed_origins: tuple[Annotated[str, Meta(pattern=r"^[a-z-]+://[^/*\s]+$")], ...] = ()
+    http_sql_request_bytes_max: Annotated[int, Meta(ge=1 << 10, le=1 << 29)] = 10 << 20
+    http_sql_result_bytes_max: Positive = 10 << 20
+    http_sql_rows_max: Positive = 100_000
+    http_sql_seconds_max: Annotated[float, Meta(ge=0.1, le=86_400)] = 60.0
+
+
+class AccessSettings(msgspec.Struct, frozen=True):
+    """TLS and authentication for clients.
+
+    Attributes:
+        tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
+            they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
+            clients cannot verify, and a node of a dsql profile creates a local CA.
+        tls_required: Require TLS for clients on other machines.
+        tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`. Do not use the
+            members' CA.
+        authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
+            `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
+            the node can log in as any role, and other users as the role with their user name. The dsql
+            profiles are like `scram`, but require TLS and an IAM token in place of a password.
+        hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
+            `authentication` (see docs/guides/secure.md). Empty means no file.
+        ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
+        token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
+        access_keys_file: File with the access keys that verify IAM tokens (see docs/guides/iam.md). Empty means
+            `access-keys.json` in the data directory. Changes to the file take effect immediately.
+        cluster_policy_file: JSON file with the cluster policy for IAM logins. An empty file means no policy. Changes to
+            the file take effect immediately, and IAM logins are refused while it is missing or invalid.
+        cluster_arn: ARN of the cluster, `arn:aws:dsql:REGION:ACCOUNT:cluster/ID`. Empty means an ID derived from
+            `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
+        endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
+        endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
+    """
+
+    tls_certificate_file: str = ""
+    tls_key_file: str = ""
+    tls_required: bool = True
+    tls_client_ca_file: str = ""
+    authentication: Literal["trust-loopback", "scram"] = "trust-loopback"
+    hba_file: str = ""
+    ident_file: str = ""
+    token_keys_file: str = ""
+    access_keys_file: str = ""
+    cluster_policy_file: str = ""
+    cluster_arn: ClusterArn | Literal[""] = ""
+    endpoint: HostName | Literal[""] = ""
+    endpoint_domain: HostName = "on.aws"
+
+
+class EncryptionSettings(msgspec.Struct, frozen=True):
+    """Encryption at rest.
+
+    Attributes:
+        kms_key: The key that protects the data directory and its backups (see docs/guides/encryption.md):
+            `arn:aws:kms:REGION:ACCOUNT:key/ID`, `vault:MOUNT/NAME` or `file:/PATH`. Empty means no encryption.
+        kms_check_seconds: Interval at which the node asks whether it may still use `kms_key`. It stops at a refusal.
+        kms_grace_seconds: How long the node keeps running after the last answer of a KMS that cannot be reached.
+    """
+
+    kms_key: str = ""
+    kms_check_seconds: Annotated[float, Meta(ge=0.1, le=86_400)] = 60.0
+    kms_grace_seconds: Duration = 3600.0
+
+
+class RetentionSettings(msgspec.Struct, frozen=True):
+    """How much history a node keeps, and how much disk space it leaves free.
+
+    Attributes:
+        retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
+        journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
+            forever. Older events are removed, also on a node without writes, unless a replication slot or an open
+            transaction needs them.
+        journal_bytes_max: Maximum total size of the events in the journal. The oldest are removed first, regardless of
+            age. 0 means no limit.
+        disk_reserve_bytes: Free disk space at which a member refuses writes (see docs/guides/disk-space.md). -1 means 1
+            GiB, or a quarter of a file system that is smaller than 4 GiB. With 0, writes go on until the disk is full.
+        slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events
+            that it needs from the last `retention_hours` are always kept. Corresponds to PostgreSQL's
+            max_slot_wal_keep_size.
+    """
+
+    retention_hours: Duration = 24.0
+    journal_retention_hours: Duration = 0.0
+    journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
+    disk_reserve_bytes: Annotated[int, Meta(ge=-1)] = -1
+    slot_bytes_max: Annotated[int, Meta(ge=0)] = 10 << 30
+
+
+class RangeSettings(msgspec.Struct, frozen=True):
+    """Key ranges on storage nodes.
+
+    Attributes:
+        range_bytes_max: Size above which a key range is split. Use the same value on members and storage nodes.
+        range_replicas: Number of replicas of each range in each region that has storage nodes. Must be the same on
+            every member.
+        storage_timeout_seconds: How long a read at a stateless gateway waits for the storage nodes before its statement
+            fails with 57P03.
+        replica_lost_seconds: How long a storage node may be unreachable before its replicas are rebuilt on others.
+    """
+
+    range_bytes_max: Annotated[int, Meta(ge=1 << 10)] = 1 << 30
+    range_replicas: Annotated[int, Meta(ge=1, le=16)] = 2
+    storage_timeout_seconds: Annotated[float, Meta(ge=0.1, le=3600)] = 10.0
+    replica_lost_seconds: Annotated[float, Meta(ge=1, le=1_000_000)] = 60.0
+
+
+class LimitSettings(msgspec.Struct, frozen=True):
+    """Limits on transactions, connections, memory and forked workers.
+
+    Attributes:
+        conflict_window_seconds: Maximum time between a SERIALIZABLE transaction's snapshot and its COMMIT, if other
+            transactions write in the meantime.
+        transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
+            large transaction is written to disk before it commits, on this node and in the journals of all members.
+        transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
+        temporary_bytes_max: Maximum total memory for the temporary tables of all sessions.
+        connections_max: Maximum number of concurrent client connections. It is lowered if the file descriptor limit is
+            too small (see docs/guides/deploy.md). Corresponds to PostgreSQL's max_connections.
+        superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
+        authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
+            authentication_timeout.
+        memory_bytes: Maximum memory of the node with its forked workers, at least 256 MiB. 0 means 80 % of the host's
+            memory or of the control group's limit. Below 2 GiB, the defaults of `cache_bytes`, `copy_bytes_max`,
+            `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the limit, the largest
+            statements and sessions fail with 53200 (see docs/guides/monitor.md).
+        cache_bytes: Memory for caching recently read file blocks, rows and columns.
+        analytics_bytes_max: Maximum memory for the columns and queries of the DuckDB process, which is started for the
+            first analytical query (see docs/guides/analytics.md). 0 means a quarter of `memory_bytes`.
+        copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
+            own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
+            the main process, where one that does not yield blocks the others.
+        copy_bytes_max: Maximum memory for a statement in a forked worker, not counting memory shared with the main
+            process.
+    """
+
+    conflict_window_seconds: Positive = 300
+    transaction_bytes_max: Positive = 16 << 30
+    transaction_memory_bytes: Positive = 64 << 20
+    temporary_bytes_max: Positive = 512 << 20
+    connections_max: Positive = 1000
+    superuser_reserved_connections: Annotated[int, Meta(ge=0)] = 3
+    authentication_seconds: Annotated[int, Meta(ge=1, le=600)] = 60
+    memory_bytes: Annotated[int, Meta(ge=0)] = 0
+    cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
+    analytics_bytes_max: Annotated[int, Meta(ge=0, le=1 << 50)] = 0
+    copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
+    copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
+
+
+class ExecutionSettings(msgspec.Struct, frozen=True):
+    """How statements are planned and scheduled.
+
+    Attributes:
+        slice_ms_max: CPU time after which a statement that has not yielded is offloaded to a forked worker. 0 offloads
+            every eligible statement immediately, for testing.
+        optimizations_off: Names of the optimizations to disable on this node, or `all` (see optimizations.md). For
+            diagnosis and testing. Results do not change, but statements may become much slower.
+        check_plans: Debug mode that raises an internal error if a plan has lost an outer reference, duplicated a
+            volatile call, moved a condition past a security barrier, or writes with an outdated schema. It is slower.
+        busy_poll_us: How long the node polls for a client's next message before it sleeps. 0 disables busy polling.
+    """
+
+    slice_ms_max: Annotated[float, Meta(ge=0, le=1000)] = 12.0
+    optimizations_off: tuple[str, ...] = ()
+    check_plans: bool = False
+    busy_poll_us: Annotated[int, Meta(ge=0, le=10_000)] = 50
+
+
+class SegmentSettings(msgspec.Struct, frozen=True):
+    """The files of a member's journal.
+
+    Attributes:
+        journal_segment_bytes: Size of a Raft log file. The Raft log is compacted when it exceeds two files, and event
+            log files are twice this size. The first file of each log has 1 MiB, and each further one doubles until it
+            reaches this size. It is limited to 1/64 of the file system, because a file is allocated as a whole.
+        journal_compressed: Compress large transactions in the event log, to about a fifth of their size. Builds older
+            than 20 December 2026 cannot read compressed events, so a node that has had this enabled cannot be
+            downgraded to them.
+    """
+
+    journal_segment_bytes: Annotated[int, Meta(ge=64 << 10, le=1 << 30)] = 32 << 20
+    journal_compressed: bool = True
+
+
+class LifecycleSettings(msgspec.Struct, frozen=True):
+    """When a node's processes start and stop.
+
+    Attributes:
+        drain_seconds: How long open transactions may take to finish after SIGTERM.
+        idle_exit_seconds: Stop the node after it has had no client for this long, unless an index build or a webhook
+            needs it. Intended for gateways, which systemd restarts on the next connection. 0 disables this.
+        fork_gateways: On a stateless gateway, run as many gateway processes as the load needs, behind the same ports.
+            `idle_exit_seconds` then applies to the last one. Limits such as `connections_max` and `cache_bytes` apply
+            to each. If `peer_port` is set, they use that port and the following ones.
+        gateways_max: With `fork_gateways`, the maximum number of gateway processes. 0 means the number of cores.
+        monitor_port: With `fork_gateways`, a further port on `http_host` for health checks and metrics, which never
+            starts a gateway, as HTTPS on `http_port` does. It serves HTTPS if the node has a certificate, and plain
+            HTTP otherwise. 0 means none.
+    """
+
+    drain_seconds: Duration = 10.0
+    idle_exit_seconds: Duration = 0.0
+    fork_gateways: bool = False
+    gateways_max: Annotated[int, Meta(ge=0, le=len(LEASED_NODES))] = 0
+    monitor_port: Port = 0
+
+
+class LogSettings(msgspec.Struct, frozen=True):
+    """The node's log.
+
+    Attributes:
+        log_level: Minimum level of the messages that the node logs to standard error.
+        log_format: `text`, or `json` for one object per line. When logging to journald, each line is also prefixed with
+            its priority.
+        audit_log: Log logins, failed logins, DDL, changes to roles and privileges, and denied statements, regardless of
+            `log_level`.
+        log_lock_waits: Log the waiting and the blocking session when a lock wait exceeds the session's
+            `deadlock_timeout`.
+    """
+
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
+    log_format: LogFormat = "text"
+    audit_log: bool = False
+    log_lock_waits: bool = False
+
+
+class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """All settings of a node, in sections, and the values that follow from several sections."""
+
+    node: NodeSettings = NodeSettings()
+    consensus: ConsensusSettings = ConsensusSettings()
+    ports: PortSettings = PortSettings()
+    access: AccessSettings = AccessSettings()
+    encryption: EncryptionSettings = EncryptionSettings()
+    retention: RetentionSettings = RetentionSettings()
+    ranges: RangeSettings = RangeSettings()
+    limits: LimitSettings = LimitSettings()
+    execution: ExecutionSettings = ExecutionSettings()
+    segments: SegmentSettings = SegmentSettings()
+    lifecycle: LifecycleSettings = LifecycleSettings()
+    logging: LogSettings = LogSettings()
+
+    @classmethod
+    def of(cls, **settings: Any) -> Config:
+        """Sort settings into their sections, without validating the values. Raise TypeError for an unknown name."""
+        flat = FlatConfig(**settings)
+        return cls(*[section(*[getattr(flat, name) for name in section.__struct_fields__]) for section in SECTIONS])
+
+    def by_name(self) -> dict[str, Any]:
+        """Return the settings of all sections."""
+        return {name: value for section in astuple(self) for name, value in asdict(section).items()}
+
+    def replace(self, **settings: Any) -> Config:
+        """Return a copy in which these settings are changed."""
+        return Config.of(**self.by_name() | settings)
+
+    @property
+    def is_reachable(self) -> bool:
+        """Check whether the node listens for clients on a non-loopback address."""
+        hosts = [self.ports.http_host, self.ports.pg_host] if self.node.runs_sql else [self.ports.http_host]
+        return not all(map(is_loopback, hosts))
+
+    @property
+    def arn(self) -> str:
+        """Return the cluster's ARN. The default follows from the settings, so it survives a restore or a new CI job."""
+        identifier = base64.b32encode(hashlib.sha256(self.node.cluster.encode()).digest()).decode().lower()[:26]
+        region = "us-east-1" if self.node.region == "local" else self.node.region.lower()
+        return self.access.cluster_arn or f"arn:aws:dsql:{region}:000000000000:cluster/{identifier}"
+
+    @property
+    def aws_region(self) -> str:
+        """Return the region that IAM tokens must be signed for."""
+        return self.arn.split(":")[3]
+
+    @property
+    def cluster_id(self) -> str:
+        """Return the identifier in the cluster's ARN."""
+        return self.arn.rpartition("/")[2]
+
+    @property
+    def endpoint_name(self) -> str:
+        """Return the host name that IAM tokens must be signed for."""
+        return self.access.endpoint or f"{self.cluster_id}.dsql.{self.aws_region}.{self.access.endpoint_domain}"
+
+    @property
+    def access_keys_path(self) -> Path:
+        """Return the file of access keys."""
+        return Path(self.access.access_keys_file or f"{self.node.data_directory}/access-keys.json")
+
+    @property
+    def local_ca_directory(self) -> Path | None:
+        """Return the directory of the CA that the node creates for itself, or None if it has none."""
+        has_local_ca = self.node.profile != "postgres" and not self.access.tls_certificate_file
+        return Path(self.node.data_directory) / "tls" if has_local_ca else None
+
+
+SECTIONS = [type(section) for section in astuple(Config())]
+FlatConfig = msgspec.defstruct(
+    "FlatConfig",
+    [(field.name, field.type, field.default) for section in SECTIONS for field in fields(section)],
+    forbid_unknown_fields=True,
+)
+"""The settings as files, environment variables and flags name them, which is without sections."""
+
 
 def load(
     file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object], *, source: str = _COMMAND_LINE
@@ -441,7 +575,7 @@ def load(
     Raises:
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
-    config = load_settings(Config, file, environment, flags, source)
+    config = Config.of(**asdict(load_settings(FlatConfig, file, environment, flags, source)))
     _check_together(config)
     return config
 
@@ -511,62 +645,62 @@ _MEMBER = re.compile(r"([^=]+)=(\[[^]]+\]|[^:]+):(\d+)(/witness)?")
 
 def _check_together(config: Config) -> None:
     """Raise ConfigError if settings conflict or a required companion setting is missing."""
-    if bool(config.tls_certificate_file) != bool(config.tls_key_file):
+    node, access, limits, retention = config.node, config.access, config.limits, config.retention
+    consensus, lifecycle = config.consensus, config.lifecycle
+    if bool(access.tls_certificate_file) != bool(access.tls_key_file):
         raise ConfigError("tls_certificate_file and tls_key_file must be set together")
-    if config.kms_key:
-        check_kms_key(config.kms_key)
-    if config.hba_file and config.authentication != "trust-loopback":
+    if config.encryption.kms_key:
+        check_kms_key(config.encryption.kms_key)
+    if access.hba_file and access.authentication != "trust-loopback":
         raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
     for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
-        if getattr(config, key) and not config.hba_file:
+        if getattr(access, key) and not access.hba_file:
             raise ConfigError(f"{key} requires hba_file")
-    if config.tls_client_ca_file and not config.tls_certificate_file:
+    if access.tls_client_ca_file and not access.tls_certificate_file:
         raise ConfigError("tls_client_ca_file requires tls_certificate_file")
-    if config.profile != "postgres" and not re.fullmatch(r"[a-z0-9-]{1,63}", config.aws_region):
+    if node.profile != "postgres" and not re.fullmatch(r"[a-z0-9-]{1,63}", config.aws_region):
         raise ConfigError("region: a dsql profile makes it part of a host name; use letters, digits and hyphens")
-    if config.superuser_reserved_connections >= config.connections_max:
+    if limits.superuser_reserved_connections >= limits.connections_max:
         raise ConfigError(
-            f"superuser_reserved_connections {config.superuser_reserved_connections} must be less than connections_max "
-            f"{config.connections_max}"
+            f"superuser_reserved_connections {limits.superuser_reserved_connections} must be less than "
+            f"connections_max {limits.connections_max}"
         )
-    if config.journal_retention_hours and not 0 < config.retention_hours <= config.journal_retention_hours:
+    if retention.journal_retention_hours and not 0 < retention.retention_hours <= retention.journal_retention_hours:
         raise ConfigError(
-            f"journal_retention_hours {config.journal_retention_hours:g} is less than retention_hours "
-            f"{config.retention_hours:g}"
-            f"{'' if config.retention_hours else ' (forever)'}: old row versions are rebuilt from the journal, so it "
-            "must be kept at least as long"
+            f"journal_retention_hours {retention.journal_retention_hours:g} is less than retention_hours "
+            f"{retention.retention_hours:g}"
+            f"{'' if retention.retention_hours else ' (forever)'}: old row versions are rebuilt from the journal, so "
+            "it must be kept at least as long"
         )
-    hosts = [(key, getattr(config, key)) for key in ("pg_host", "http_host", "peer_host")]
-    for key, host in hosts + [("members", member.host) for member in config.members]:
+    hosts = [(key, config.by_name()[key]) for key in ("pg_host", "http_host", "peer_host")]
+    for key, host in hosts + [("members", member.host) for member in node.members]:
         try:
             host.encode("idna")
         except UnicodeError:
             raise ConfigError(f"{key}: {host!r} is neither an address nor a host name") from None
-    if config.election_ms <= 3 * config.heartbeat_ms:
+    if consensus.election_ms <= 3 * consensus.heartbeat_ms:
         raise ConfigError(
-            f"election_ms {config.election_ms} must be more than three times heartbeat_ms {config.heartbeat_ms}"
+            f"election_ms {consensus.election_ms} must be more than three times heartbeat_ms {consensus.heartbeat_ms}"
         )
-    if frozenset(config.roles) not in KINDS:
+    if frozenset(node.roles) not in KINDS:
         raise ConfigError(
             "roles: must be one of journal, storage and frontend; or all three; or storage and frontend (a non-voting "
             "follower). For another combination, run one node for each role"
         )
-    if config.fork_gateways and config.kind != "gateway":
-        raise ConfigError(
-            f"fork_gateways: {config.name} is a {config.kind}; only the role frontend alone can be forked"
-        )
+    if lifecycle.fork_gateways and node.kind != "gateway":
+        raise ConfigError(f"fork_gateways: {node.name} is a {node.kind}; only the role frontend alone can be forked")
     for key in ("gateways_max", "monitor_port"):
-        if getattr(config, key) and not config.fork_gateways:
+        if getattr(lifecycle, key) and not lifecycle.fork_gateways:
             raise ConfigError(f"{key} requires fork_gateways")
-    if config.without_tables and config.kind != "member without tables":
-        raise ConfigError(f"without_tables: {config.name} is a {config.kind} according to roles and members")
-    if not config.members:
-        _check_alone(config)
+    if node.without_tables and node.kind != "member without tables":
+        raise ConfigError(f"without_tables: {node.name} is a {node.kind} according to roles and members")
+    if not node.members:
+        _check_alone(node)
         return
-    _check_members(config)
-    _check_peer_tls(config)
-    if config.leader_preferred and config.leader_preferred not in {member.name for member in config.members}:
-        raise ConfigError(f"leader_preferred: {config.leader_preferred} is not listed in members")
+    _check_members(node)
+    _check_peer_tls(node)
+    if consensus.leader_preferred and consensus.leader_preferred not in {member.name for member in node.members}:
+        raise ConfigError(f"leader_preferred: {consensus.leader_preferred} is not listed in members")
 
 
 def check_kms_key(uri: str) -> None:
@@ -579,81 +713,81 @@ def check_kms_key(uri: str) -> None:
         raise ConfigError(f"kms_key: {uri!r} is not one of {FORMS}") from None
 
 
-def _check_alone(config: Config) -> None:
-    if len(set(config.roles)) != 3:
+def _check_alone(node: NodeSettings) -> None:
+    if len(set(node.roles)) != 3:
         raise ConfigError(
             "roles: a single node needs all of journal, storage and frontend; other combinations require members"
         )
     for key in ("joining", "peer_host", "peer_port", "peer_ca_file", "peer_certificate_file", "peer_key_file"):
-        if getattr(config, key):
+        if getattr(node, key):
             raise ConfigError(f"{key} requires members")
 
 
-def _check_members(config: Config) -> None:
-    names = [member.name for member in config.members]
+def _check_members(node: NodeSettings) -> None:
+    names = [member.name for member in node.members]
     for name in names:
         if names.count(name) > 1:
             raise ConfigError(f"members: {name} is listed twice")
-    addresses = [(member.host, member.port) for member in config.members]
+    addresses = [(member.host, member.port) for member in node.members]
     for host, port in addresses:
         if addresses.count((host, port)) > 1:
             raise ConfigError(f"members: {host}:{port} is listed twice")
-    if all(member.witness for member in config.members):
+    if all(member.witness for member in node.members):
         raise ConfigError("members: all members are witnesses; at least one must store data")
-    own = config.own_member
-    if not config.is_member:
-        _check_client(config)
+    own = node.own_member
+    if not node.is_member:
+        _check_client(node)
         return
     if own is None:
-        if config.node_id <= len(names):
+        if node.node_id <= len(names):
             raise ConfigError(
-                f"node_id {config.node_id}: IDs up to {len(names)} are reserved for the nodes listed in members"
+                f"node_id {node.node_id}: IDs up to {len(names)} are reserved for the nodes listed in members"
             )
-        if config.node_id in LEASED_NODES:
+        if node.node_id in LEASED_NODES:
             raise ConfigError(
-                f"node_id {config.node_id}: IDs from {min(LEASED_NODES)} to {max(LEASED_NODES)} are reserved for "
-                f"stateless gateways; choose an unused one and set node_name to {config.name}"
+                f"node_id {node.node_id}: IDs from {min(LEASED_NODES)} to {max(LEASED_NODES)} are reserved for "
+                f"stateless gateways; choose an unused one and set node_name to {node.name}"
             )
-        if not config.peer_port:
-            raise ConfigError(f"peer_port: must be set because {config.name} is not listed in members")
+        if not node.peer_port:
+            raise ConfigError(f"peer_port: must be set because {node.name} is not listed in members")
         return
-    if config.node_id != names.index(own.name) + 1:
-        raise ConfigError(f"node_id {config.node_id}: {own.name} is number {names.index(own.name) + 1} in members")
-    if own.witness != config.is_witness:
+    if node.node_id != names.index(own.name) + 1:
+        raise ConfigError(f"node_id {node.node_id}: {own.name} is number {names.index(own.name) + 1} in members")
+    if own.witness != node.is_witness:
         raise ConfigError(
             f"members says that {own.name} is {'' if own.witness else 'not '}a witness, which contradicts roles"
         )
-    if "journal" not in config.roles and not config.joining:
+    if "journal" not in node.roles and not node.joining:
         raise ConfigError(f"members lists {own.name} as a voter, but its roles do not include journal")
 
 
-def _check_client(config: Config) -> None:
+def _check_client(node: NodeSettings) -> None:
     """Check the settings of a gateway or a storage node."""
-    if not config.node_name:
-        raise ConfigError(f"node_name: a {config.kind} needs a name of its own, which must be in its certificate")
-    if config.kind == "storage node" and not config.peer_port:
+    if not node.node_name:
+        raise ConfigError(f"node_name: a {node.kind} needs a name of its own, which must be in its certificate")
+    if node.kind == "storage node" and not node.peer_port:
         raise ConfigError("peer_port: a storage node needs a port at which gateways reach it")
-    if config.own_member is not None:
+    if node.own_member is not None:
         raise ConfigError(
-            f"node_name: {config.name} is listed in members, but a {config.kind} is not a member; give it its own name"
+            f"node_name: {node.name} is listed in members, but a {node.kind} is not a member; give it its own name"
         )
-    if config.joining:
-        raise ConfigError(f"joining: a {config.kind} is not a member; it starts on an empty directory without this")
+    if node.joining:
+        raise ConfigError(f"joining: a {node.kind} is not a member; it starts on an empty directory without this")
     with contextlib.suppress(ValueError):  # a host name
-        if ipaddress.ip_address(config.peer_host).is_unspecified:
-            raise ConfigError(f"peer_host {config.peer_host}: use the address at which other nodes reach this one")
-    if not config.peer_host and not all(is_loopback(member.host) for member in config.members):
-        raise ConfigError(f"peer_host: set it to the address at which other nodes reach this {config.kind}")
+        if ipaddress.ip_address(node.peer_host).is_unspecified:
+            raise ConfigError(f"peer_host {node.peer_host}: use the address at which other nodes reach this one")
+    if not node.peer_host and not all(is_loopback(member.host) for member in node.members):
+        raise ConfigError(f"peer_host: set it to the address at which other nodes reach this {node.kind}")
 
 
-def _check_peer_tls(config: Config) -> None:
-    if config.peer_tls == "off":
-        for host in (config.peer_address[0], *(member.host for member in config.members)):
+def _check_peer_tls(node: NodeSettings) -> None:
+    if node.peer_tls == "off":
+        for host in (node.peer_address[0], *(member.host for member in node.members)):
             if not is_loopback(host):
                 raise ConfigError(f'peer_tls = "off" is for loopback addresses only, not {host}')
         return
     for key in ("peer_ca_file", "peer_certificate_file", "peer_key_file"):
-        if not getattr(config, key):
+        if not getattr(node, key):
             raise ConfigError(f"{key} is required when members is set (see `boreal cert`)")
 
 

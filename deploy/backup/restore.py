@@ -36,7 +36,7 @@ from deploy.backup.prefetch import Progress, prefetch_objects
 from deploy.backup.replay import backup_events, download_tables, download_view
 from deploy.backup.segments import read_segment
 from deploy.backup.target import BackupError, BeforeFirstEvent, Missing
-from deploy.config import Config
+from deploy.config import Config, NodeSettings
 from deploy.data.restored_ranges import map_writes
 from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
 from deploy.data_directory import ASIDE_NAME, LOCK_NAME, RESTORING_NAME, lock, make_private
@@ -101,21 +101,23 @@ def restore(
         CorruptData: An object is damaged. The message names it.
         OSError, NodeFatal: The disk is full or has failed.
     """
-    directory = Path(config.data_directory)
+    directory = Path(config.node.data_directory)
     mark, planned = plan_restore(target, config, restore_point, is_recent, storage_nodes)
-    make_plan = partial(plan, restore_point=restore_point, is_witness=config.is_witness, by_range=bool(storage_nodes))
+    make_plan = partial(
+        plan, restore_point=restore_point, is_witness=config.node.is_witness, by_range=bool(storage_nodes)
+    )
     shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
-    unlock(directory, config.kms_key)
+    unlock(directory, config.encryption.kms_key)
     with lock(directory), _unfinished(directory), ExitStack() as stack:
-        if not config.is_member:
-            return _restore_ranges(target, config, planned, restore_point, shares, progress)
+        if not config.node.is_member:
+            return _restore_ranges(target, config.node, planned, restore_point, shares, progress)
         view = None
-        if not config.is_witness:
-            view = stack.enter_context(closing(_begin_view(target, config, planned, progress)))
+        if not config.node.is_witness:
+            view = stack.enter_context(closing(_begin_view(target, config.node, planned, progress)))
         log = _read_events(target, config, planned, restore_point, view, progress, make_plan)
         restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
-        members = [each for each in config.members if each.name == config.name or not is_alone]
+        members = [each for each in config.node.members if each.name == config.node.name or not is_alone]
         founders = [Peer(each.name, each.host, each.port, each.witness) for each in members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
         layout = msgspec.json.encode([*shares.items()]) if shares else b""
@@ -123,12 +125,21 @@ def restore(
         writes = map_writes(view, holders) if view is not None else []
         disk, journal = SystemDisk(), str(directory / "journal")
         added = begin_cluster(
-            disk, journal, log, mark.timelines, config.peer_cluster, founders, config.name, used_us, writes, layout
+            disk,
+            journal,
+            log,
+            mark.timelines,
+            config.node.peer_cluster,
+            founders,
+            config.node.name,
+            used_us,
+            writes,
+            layout,
         )
         if view is not None:
             view.apply(added)
         stack.close()
-        if added and config.has_all_tables and (directory / BASE_NAME).exists():
+        if added and config.node.has_all_tables and (directory / BASE_NAME).exists():
             # A storage view that is rebuilt with the old map would let the member give up the only copy of its tables.
             shutil.rmtree(directory / BASE_NAME)
             copy_durably(directory / VIEW_NAME, directory / BASE_NAME)
@@ -148,33 +159,33 @@ def plan_restore(
         raise BackupError(
             f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`"
         )
-    if config.joins:
+    if config.node.joins:
         raise BackupError(
-            f"{config.name} is not a founding member: do not restore it, it gets its data from the other members"
+            f"{config.node.name} is not a founding member: do not restore it, it gets its data from the other members"
         )
-    if config.members and mark.database == config.peer_cluster:
+    if config.node.members and mark.database == config.node.peer_cluster:
         raise BackupError(
-            f"cluster {config.peer_cluster!r} is the one that was backed up, and its members may still be running: "
-            "give all nodes of the restored cluster a `generation` that has never been used"
+            f"cluster {config.node.peer_cluster!r} is the one that was backed up, and its members may still be "
+            "running: give all nodes of the restored cluster a `generation` that has never been used"
         )
-    _check_storage_nodes(config, storage_nodes)
+    _check_storage_nodes(config.node, storage_nodes)
     listing, by_range = read_listing(target.items("")), bool(storage_nodes)
-    return mark, plan(listing, restore_point, is_recent=is_recent, is_witness=config.is_witness, by_range=by_range)
+    return mark, plan(listing, restore_point, is_recent=is_recent, is_witness=config.node.is_witness, by_range=by_range)
 
 
-def _check_storage_nodes(config: Config, storage_nodes: Collection[str]) -> None:
+def _check_storage_nodes(node: NodeSettings, storage_nodes: Collection[str]) -> None:
     """Raise BackupError unless the list of storage nodes fits this node's roles."""
-    if config.kind == "gateway":
-        raise BackupError(f"{config.name} is a gateway, which keeps no data: start it without a restore")
-    if config.kind == "storage node" and config.name not in storage_nodes:
+    if node.kind == "gateway":
+        raise BackupError(f"{node.name} is a gateway, which keeps no data: start it without a restore")
+    if node.kind == "storage node" and node.name not in storage_nodes:
         raise BackupError(
-            f"{config.name} is not in --storage-nodes: add it there on every host, or start it without a restore"
+            f"{node.name} is not in --storage-nodes: add it there on every host, or start it without a restore"
         )
-    if config.kind == "member without tables" and not storage_nodes:
-        raise BackupError(f"{config.name} has no tables: name the nodes that restore them with --storage-nodes")
-    if config.has_all_tables and storage_nodes:
+    if node.kind == "member without tables" and not storage_nodes:
+        raise BackupError(f"{node.name} has no tables: name the nodes that restore them with --storage-nodes")
+    if node.has_all_tables and storage_nodes:
         raise BackupError(
-            f"{config.name} restores all tables itself: omit --storage-nodes, and start storage nodes without a restore"
+            f"{node.name} restores all tables itself: omit --storage-nodes, and start storage nodes without a restore"
         )
 
 
@@ -191,15 +202,15 @@ def _shares(target: EncryptingTarget, planned: Plan, storage_nodes: Collection[s
 
 def _restore_ranges(
     target: EncryptingTarget,
-    config: Config,
+    node: NodeSettings,
     planned: Plan,
     restore_point: RestorePoint,
     shares: dict[Part, str],
     progress: Progress,
 ) -> Restored:
     """Download a storage node's ranges, and replay the events up to the restore point into them."""
-    directory = Path(config.data_directory)
-    parts = [part for part, name in shares.items() if name == config.name]
+    directory = Path(node.data_directory)
+    parts = [part for part, name in shares.items() if name == node.name]
     if not parts:
         return Restored(0, 0, 0, "", 0)
     (directory / RANGES_NAME).mkdir()
@@ -226,17 +237,17 @@ def restore_base_only(base: Path, source: Path, config: Config) -> None:
 
     Only a restore to the very position of a base snapshot leaves such a directory. Raise like `restore`.
     """
-    directory, reader = Path(config.data_directory), JournalReader(source)
+    directory, reader = Path(config.node.data_directory), JournalReader(source)
     start = reader.boundary_before(reader.first_position())
     directory.mkdir(0o700)
-    unlock(directory, config.kms_key)
+    unlock(directory, config.encryption.kms_key)
     with _unfinished(directory):
         for name in (VIEW_NAME, BASE_NAME):
             copy_durably(base, directory / name)
         log = _begin_log(config, SegmentHeader(0, 1, start.position + 1, start.commit_ts, start.hash, 0, 0, start.lsn))
         used_us = max(start.commit_ts, time.time_ns() // 1000)
         journal = str(directory / "journal")
-        begin_cluster(SystemDisk(), journal, log, reader.timelines(), "", [], config.name, used_us, [])
+        begin_cluster(SystemDisk(), journal, log, reader.timelines(), "", [], config.node.name, used_us, [])
 
 
 @contextmanager
@@ -271,21 +282,21 @@ def _give_to_owner(directory: Path) -> None:
         os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
-def _begin_view(target: EncryptingTarget, config: Config, planned: Plan, progress: Progress) -> StorageView:
+def _begin_view(target: EncryptingTarget, node: NodeSettings, planned: Plan, progress: Progress) -> StorageView:
     """Create the storage view from the plan's base snapshot, or an empty one if the plan has none.
 
     If the restored journal will not start at position 1, also keep a copy of the base snapshot
     (`storage.base_snapshot`).
     """
-    path, base = Path(config.data_directory) / VIEW_NAME, planned.base
+    path, base = Path(node.data_directory) / VIEW_NAME, planned.base
     if base is not None:
-        if config.has_all_tables:
+        if node.has_all_tables:
             download_tables(target, base, path, progress)
         else:
             download_view(target, read_parts(target, base)[0].base, SYSTEM_KEYS, path, progress).close()
         if planned.segments[0].first > 1:
             copy_durably(path, path.with_name(BASE_NAME))
-    bounds = ALL_KEYS if config.has_all_tables else SYSTEM_KEYS
+    bounds = ALL_KEYS if node.has_all_tables else SYSTEM_KEYS
     return StorageView(path, bounds=bounds, write_buffer_bytes=WRITE_BUFFER_BYTES)
 
 
@@ -308,7 +319,7 @@ def _read_events(
     while segments:
         try:
             with closing(
-                prefetch_objects(target, [segment.name for segment in segments], Path(config.data_directory))
+                prefetch_objects(target, [segment.name for segment in segments], Path(config.node.data_directory))
             ) as files:
                 for segment, file in zip(segments, files, strict=True):
                     name = f"{target}/{segment.name}"
@@ -340,14 +351,14 @@ def _read_events(
 
 
 def _begin_log(config: Config, header: SegmentHeader) -> EventLog:
-    disk, directory = SystemDisk(), str(Path(config.data_directory) / "journal" / "events")
+    disk, directory = SystemDisk(), str(Path(config.node.data_directory) / "journal" / "events")
     if header.next_position > 1:
         begin_log(disk, directory, msgspec.structs.replace(header, raft_index=FIRST_INDEX))
     return EventLog(
         disk,
         directory,
-        segment_bytes=2 * config.journal_segment_bytes,
-        compressed=config.journal_compressed,
+        segment_bytes=2 * config.segments.journal_segment_bytes,
+        compressed=config.segments.journal_compressed,
     )
 
 

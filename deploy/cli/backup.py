@@ -395,23 +395,23 @@ def restore(
         names = {name.strip() for name in storage_nodes.split(",")} - {""}
         target = open_backup(address, key=key).with_kms_keys()
         restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)
-    if target.items(KEYS) and not config.kms_key:
+    if target.items(KEYS) and not config.encryption.kms_key:
         click.echo("warning: a KMS key protects the backup, but the restored node has no kms_key", err=True)
-    if not config.is_member:
+    if not config.node.is_member:
         if restored.range_count:
             what = f"{restored.range_count} ranges at position {restored.position}, {exact_time(restored.commit_ts)}"
         else:
             what = "no ranges; the node gets its share when the cluster runs"
-        click.echo(f"restored into {config.data_directory}: {what}")
+        click.echo(f"restored into {config.node.data_directory}: {what}")
         return
-    if config.is_witness:  # a witness needs only the end of the journal, which may contain no events
+    if config.node.is_witness:  # a witness needs only the end of the journal, which may contain no events
         positions = f"a witness at position {restored.position}"
     elif restored.first > restored.position:
         positions = f"the tables at position {restored.position}"
     else:
         positions = f"positions {restored.first} to {restored.position}"
     click.echo(
-        f"restored into {config.data_directory}: {positions}, {exact_time(restored.commit_ts)}; "
+        f"restored into {config.node.data_directory}: {positions}, {exact_time(restored.commit_ts)}; "
         f"the hash chain ends in {restored.hash[:16]}…"
     )
     click.echo(f"timeline {restored.timeline} starts here: replication slots are lost, and webhooks are paused")

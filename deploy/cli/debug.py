@@ -63,7 +63,7 @@ def bundle(
     for part in take(Subject(config, unit, log, lines), error):
         click.echo(summary([part]), err=True)
         parts.append(part)
-    folder = f"boreal-debug-{config.name}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
+    folder = f"boreal-debug-{config.node.name}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     if output == _STANDARD_OUTPUT:
         write(sys.stdout.buffer, folder, parts)
         return
@@ -86,4 +86,4 @@ def _settings(file: Path | None, data: str | None) -> tuple[Config, str]:
     try:
         return load(file, os.environ, {"data_directory": data}), ""
     except ConfigError as error:
-        return Config(data_directory=data or INSTALLED_DATA), describe(error)
+        return Config.of(data_directory=data or INSTALLED_DATA), describe(error)

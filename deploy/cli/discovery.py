@@ -29,7 +29,7 @@ from deploy.config import Config
 from deploy.data_directory import holder
 from journal.errors import BorealError
 
-NODE_DIRECTORY = Path(Config().data_directory)
+NODE_DIRECTORY = Path(Config().node.data_directory)
 CLUSTER_DIRECTORY = Path("./boreal-cluster")
 INSTALLED_SOCKETS = Path("/run/boreal")
 SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
@@ -51,8 +51,8 @@ class Target:
         is_guess: True if the port is only the default, so that a PostgreSQL server may be listening there.
     """
 
-    host: str = Config().pg_host
-    port: int = Config().pg_port
+    host: str = Config().ports.pg_host
+    port: int = Config().ports.pg_port
     user: str = "postgres"
     database: str = "postgres"
     password: str = ""

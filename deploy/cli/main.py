@@ -159,7 +159,7 @@ def demo(data_directory: str | None, **flags: Any) -> None:
     async def prepare(node: Node) -> str:
         # Closing the terminal must not leave the demo running.
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, os.kill, os.getpid(), signal.SIGTERM)
-        directory, url = Path(node.config.data_directory), f"http://{node.config.http_host}:{node.http_port}"
+        directory, url = Path(node.config.node.data_directory), f"http://{node.config.ports.http_host}:{node.http_port}"
         await asyncio.to_thread(load_shop, directory)
         text = await asyncio.to_thread(suggestions, directory, url, node.replica.frontier.position)
         return f"\n{text}\nCtrl-C stops the node{'' if data_directory else ' and deletes its data'}."
@@ -174,13 +174,13 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
     prepare_process(config)
     _check_libraries()
     _unlock(config)
-    if config.profile == "postgres" and os.path.exists(left := Path(config.data_directory, "dsql.env")):
+    if config.node.profile == "postgres" and os.path.exists(left := Path(config.node.data_directory, "dsql.env")):
         logs.logger.warning(
             "this directory last ran with a dsql profile, but the profile is now postgres, which by default trusts "
             "local clients and uses READ COMMITTED. Restart with --profile, or delete %s if this is intended",
             left,
         )
-    if config.fork_gateways:
+    if config.lifecycle.fork_gateways:
         from deploy.service.gateway_host import run_gateway_host
 
         run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports)))
@@ -246,10 +246,10 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     except asyncio.CancelledError:
         return 0
     except (BorealError, OSError) as error:
-        status = exit_status(error, is_member=config.is_member) if isinstance(error, NodeFatal) else EXIT_ERROR
+        status = exit_status(error, is_member=config.node.is_member) if isinstance(error, NodeFatal) else EXIT_ERROR
         if status == EXIT_AGAIN:
             return status
-        if config.log_format == "json" or logs.goes_to_journal(os.environ, sys.stderr.fileno()):
+        if config.logging.log_format == "json" or logs.goes_to_journal(os.environ, sys.stderr.fileno()):
             logs.logger.critical("could not start: %s", explain(error))  # a log collector needs the severity
         else:
             print_error(error)
@@ -271,7 +271,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     for task in (*waits, watchdog):
         task.cancel()
     if node.fatal is not None:
-        status = exit_status(node.fatal, is_member=config.is_member)
+        status = exit_status(node.fatal, is_member=config.node.is_member)
         if status == EXIT_AGAIN:
             await node.abandon()
         else:
@@ -282,22 +282,22 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         await node.stop()
     except NodeFatal as error:
         logs.logger.critical("while stopping: %s", explain(error))
-        return exit_status(error, is_member=config.is_member)
+        return exit_status(error, is_member=config.node.is_member)
     return 0
 
 
 def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, waiting_for: str = "") -> str:
     """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
     state = f"Boreal is waiting for {waiting_for}" if waiting_for else "Boreal is ready"
-    http = f"web console and HTTP on {config.http_host}:{http_port}, data in {config.data_directory}"
-    if not config.runs_sql:
-        return f"{state}: {config.kind} {config.name}   ({http})"
-    if config.profile != "postgres":
+    http = f"web console and HTTP on {config.ports.http_host}:{http_port}, data in {config.node.data_directory}"
+    if not config.node.runs_sql:
+        return f"{state}: {config.node.kind} {config.node.name}   ({http})"
+    if config.node.profile != "postgres":
         from deploy.client_environment import publish_for_node
 
         variables = publish_for_node(config, pg_port, shows_secret=sys.stdout.isatty())
-        return f"{state}: {config.endpoint_name} on {config.pg_host}:{pg_port}   ({http})\n\n{variables}"
-    return f"{state}: psql -h {config.pg_host} -p {pg_port} -U postgres postgres   ({http})"
+        return f"{state}: {config.endpoint_name} on {config.ports.pg_host}:{pg_port}   ({http})\n\n{variables}"
+    return f"{state}: psql -h {config.ports.pg_host} -p {pg_port} -U postgres postgres   ({http})"
 
 
 @contextlib.contextmanager

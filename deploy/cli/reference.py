@@ -29,7 +29,7 @@ import msgspec
 
 from deploy.cli import main as cli
 from deploy.cli.serve import serve
-from deploy.config import Config
+from deploy.config import SECTIONS
 from deploy.monitoring.alerts import rules_file
 from deploy.monitoring.dashboard import dashboard_file
 from deploy.monitoring.host_metrics import HOST_METRICS
@@ -75,7 +75,7 @@ def _code(text: object) -> str:
 # ── settings ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def setting_meanings(settings: type = Config) -> dict[str, str]:
+def setting_meanings(settings: type) -> dict[str, str]:
     """Return the description of each field of a settings class, parsed from its docstring's Attributes section."""
     text = inspect.getdoc(settings) or ""
     meanings: dict[str, str] = {}
@@ -124,15 +124,15 @@ The names that the setting `optimizations_off` accepts. See [how they are tested
 """
 
 
-def _settings_table(model: type[msgspec.Struct], command: click.Command) -> str:
-    meanings = setting_meanings(model)
-    hints = typing.get_type_hints(model, include_extras=True)
+def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Command) -> str:
+    meanings = {name: meaning for model in models for name, meaning in setting_meanings(model).items()}
     flags = {parameter.name: parameter.opts[0] for parameter in command.params}
     rows = []
-    for name, default in msgspec.structs.asdict(model()).items():
+    for field in (field for model in models for field in msgspec.structs.fields(model)):
+        name, default = field.name, field.default_factory() if field.default is msgspec.NODEFAULT else field.default
         shown = ", ".join(default) if isinstance(default, tuple | dict) else default
         flag = f" Flag: {_code(flags[name])}." if name in flags else ""
-        rows.append((_code(name), f"{meanings[name]}<br>Value: {_kind(hints[name])}. Default: {_code(shown)}.{flag}"))
+        rows.append((_code(name), f"{meanings[name]}<br>Value: {_kind(field.type)}. Default: {_code(shown)}.{flag}"))
     return _table(("setting", "meaning"), rows)
 
 
@@ -150,13 +150,13 @@ Settings are read from a TOML file (`boreal start --config FILE`), then environm
 name in upper case; lists are comma-separated), then flags. Later sources take precedence. An unknown name or an
 invalid value prevents startup, with an error that names the setting.
 
-{_settings_table(Config, cli.start)}
+{_settings_table(SECTIONS, cli.start)}
 
 ## Service settings
 
 [`boreal serve`](../guides/serve.md) reads its own settings from the same three sources.
 
-{_settings_table(ServiceSettings, serve)}
+{_settings_table([ServiceSettings], serve)}
 
 The table `[cluster_settings]` accepts these node settings:
 

@@ -61,7 +61,7 @@ class Subject(NamedTuple):
     @property
     def directory(self) -> Path:
         """Return the node's data directory."""
-        return Path(self.config.data_directory)
+        return Path(self.config.node.data_directory)
 
     @property
     def process(self) -> int:

@@ -44,7 +44,7 @@ def capture_node_state(status: NodeStatus, config: Config, metrics: Collector) -
 
 def shown_settings(config: Config) -> dict[str, Any]:
     """Return all settings as a dict. They hold only the paths of secrets, so nothing needs redacting."""
-    found: dict[str, Any] = msgspec.to_builtins(config)
+    found: dict[str, Any] = msgspec.to_builtins(config.by_name())
     return found
 
 

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from deploy.config import KINDS, Config, NodeKind
+from deploy.config import KINDS, Config, NodeKind, NodeSettings
 from deploy.hosts.inventory import CONFIGURATION
 from deploy.hosts.package import Package
 from deploy.keys.directory import ENABLE_HINT
@@ -83,7 +83,7 @@ def kind_in(configuration: str) -> NodeKind | None:
     settings = tomllib.loads(configuration)
     if any(each["name"] == settings.get("node_name") and each.get("witness") for each in settings.get("members", ())):
         return "witness"
-    return KINDS.get(frozenset(settings.get("roles", Config().roles))) if settings else None
+    return KINDS.get(frozenset(settings.get("roles", Config().node.roles))) if settings else None
 
 
 def generation_in(configuration: str) -> int:
@@ -103,7 +103,7 @@ def other_generation(found: int, wanted: int) -> Finding:
     return Finding(f"this host has a node of generation {found}, and the inventory has {wanted}; {advice}")
 
 
-def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_seconds: float) -> list[Finding]:
+def check_host(config: Config, facts: Facts, package: Package | None, clock_ahead_seconds: float) -> list[Finding]:
     """Return the errors and warnings for a host.
 
     Args:
@@ -111,14 +111,14 @@ def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_
         package: Package to install, or None if nothing is installed.
         clock_ahead_seconds: How far the host's clock is ahead of the operator's.
     """
-    found = [*(_programs(facts, package) if package else ()), *_names(node, facts), *_encryption(node, facts)]
+    found = [*(_programs(facts, package) if package else ()), *_names(config.node, facts), *_encryption(config, facts)]
     found += [Finding(f"cannot listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
     if facts.disk_free_bytes < DISK_BYTES_MIN:
-        text = f"only {facts.disk_free_bytes >> 20} MB are free in {node.data_directory}"
+        text = f"only {facts.disk_free_bytes >> 20} MB are free in {config.node.data_directory}"
         found.append(Finding(text, stops=not facts.has_data))  # a node may need new settings to free space
-    if facts.memory_bytes < MEMORY_BYTES_MIN and node.roles != ("journal",):
+    if facts.memory_bytes < MEMORY_BYTES_MIN and config.node.roles != ("journal",):
         found.append(
-            Finding(f"only {facts.memory_bytes >> 20} MB of memory, which is low for a {node.kind}", stops=False)
+            Finding(f"only {facts.memory_bytes >> 20} MB of memory, which is low for a {config.node.kind}", stops=False)
         )
     if facts.synchronization_ms > SYNCHRONIZATION_MS_MAX:
         found.append(
@@ -158,12 +158,13 @@ def _programs(facts: Facts, package: Package) -> list[Finding]:
     return found
 
 
-def _encryption(node: Config, facts: Facts) -> list[Finding]:
-    directory = node.data_directory
-    if facts.encryption == "locked" and node.kind != "gateway":  # it would look like a host that has lost its data
+def _encryption(config: Config, facts: Facts) -> list[Finding]:
+    directory = config.node.data_directory
+    # It would look like a host that has lost its data.
+    if facts.encryption == "locked" and config.node.kind != "gateway":
         advice = f"enable its KMS key, and run `systemctl start boreal` or `boreal key unlock --data {directory}` there"
         return [Finding(f"{directory} is locked: {advice}")]
-    if not node.kms_key:
+    if not config.encryption.kms_key:
         is_encrypted = facts.encryption in ("encrypted", "locked")
         return [Finding(f"{directory} is encrypted, so the node needs its kms_key")] if is_encrypted else []
     if facts.encryption == "plain" and facts.disk_free_bytes < facts.data_bytes + DISK_BYTES_MIN:
@@ -176,7 +177,7 @@ def _encryption(node: Config, facts: Facts) -> list[Finding]:
     return [Finding(problem)] if problem else []
 
 
-def _names(node: Config, facts: Facts) -> list[Finding]:
+def _names(node: NodeSettings, facts: Facts) -> list[Finding]:
     """Check that the host's `boreal` user, data and configuration do not belong to something else."""
     if facts.home_of_user and facts.home_of_user != node.data_directory:
         return [Finding(f"a user named boreal already exists with a different home directory, {facts.home_of_user}")]

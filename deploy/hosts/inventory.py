@@ -55,7 +55,7 @@ import msgspec
 from msgspec import Meta
 
 from deploy.backup.encryption import is_public_key
-from deploy.config import KINDS, Config, ConfigError, NodeKind, NodeName, Role, load
+from deploy.config import KINDS, Config, ConfigError, NodeKind, NodeName, PortSettings, Role, load
 from deploy.keys.kms import provider_of
 from deploy.node.auth_config import load_access
 from frontend.wire.auth.hba import Caller
@@ -313,7 +313,7 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.backup is not None and name in self.backup_hosts:
             files[BACKUP_FILE] = self.backup.environment(directory)
         if self.hosts[name].starts_on_demand:
-            files[SOCKET_UNIT] = _socket(self.node(name))
+            files[SOCKET_UNIT] = _socket(self.node(name).ports)
         if self._settings(name).get("kms_key"):
             files |= dict.fromkeys(KMS_UNITS, _KMS_UNIT)
         return files
@@ -410,12 +410,12 @@ def _check_access(name: str, node: Config, own_files: Mapping[str, str], directo
     if "hba_file" not in own_files:
         return
     own = {key: str(directory / value) for key, value in own_files.items()}
-    theirs = {key: "" for key in ACCESS_FILES if key not in own and getattr(node, key)}
+    theirs = {key: "" for key in ACCESS_FILES if key not in own and getattr(node.access, key)}
     if theirs:
         raise ConfigError(
             f"{name}: hba_file is relative to the inventory, so {' and '.join(theirs)} must be relative too"
         )
-    access = load_access(msgspec.structs.replace(node, **own))
+    access = load_access(node.replace(**own))
     if "tls_client_ca_file" in own:
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(own["tls_client_ca_file"])
@@ -430,17 +430,17 @@ def _check_access(name: str, node: Config, own_files: Mapping[str, str], directo
         )
 
 
-def _socket(node: Config) -> str:
+def _socket(ports: PortSettings) -> str:
     """Return the systemd drop-in that sets a gateway's listen address.
 
     systemd cannot resolve host names, so for a name it listens on all addresses.
     """
     try:
-        address = ipaddress.ip_address(node.pg_host)
+        address = ipaddress.ip_address(ports.pg_host)
     except ValueError:
-        stream = str(node.pg_port)
+        stream = str(ports.pg_port)
     else:
-        stream = f"[{address}]:{node.pg_port}" if address.version == 6 else f"{address}:{node.pg_port}"
+        stream = f"[{address}]:{ports.pg_port}" if address.version == 6 else f"{address}:{ports.pg_port}"
     return f"# Written by `boreal hosts`.\n[Socket]\nListenStream=\nListenStream={stream}\n"
 
 

@@ -81,7 +81,7 @@ class Nodes:
     @property
     def serving(self) -> list[str]:
         """Return the names of the nodes that serve SQL."""
-        return [name for name, node in self.configurations.items() if node.runs_sql]
+        return [name for name, config in self.configurations.items() if config.node.runs_sql]
 
     def each(self, work: Callable[[Remote], Answer], names: Iterable[str] | None = None) -> dict[str, Answer]:
         """Run `work` concurrently on all hosts, or on the named ones, and return the results by name.
@@ -99,9 +99,9 @@ class Nodes:
 
     def url(self, name: str) -> str:
         """Return the URL of a node's HTTP listener, as seen from its own host."""
-        node = self.configurations[name]
-        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(node.http_host, node.http_host)
-        return f"http://{f'[{host}]' if ':' in host else host}:{node.http_port}"
+        ports = self.configurations[name].ports
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(ports.http_host, ports.http_host)
+        return f"http://{f'[{host}]' if ':' in host else host}:{ports.http_port}"
 
     def is_gateway(self, name: str) -> bool:
         """Check whether the node is started by its first client: a stateless gateway or a follower."""
@@ -120,7 +120,7 @@ class Nodes:
             status = msgspec.json.decode(answer, type=NodeStatus)
         except msgspec.MsgspecError as error:
             raise RemoteError(f"{name}: {_failure_text(answer)}") from error
-        if status.cluster and status.cluster.cluster != (wanted := self.configurations[name].peer_cluster):
+        if status.cluster and status.cluster.cluster != (wanted := self.configurations[name].node.peer_cluster):
             raise RemoteError(
                 f"{name}: it runs a member of {status.cluster.cluster}, not of {wanted}; keep clients away"
             )

@@ -126,9 +126,9 @@ class Rollout:
         configurations = self._nodes.configurations
 
         def ask(remote: Remote) -> tuple[Facts, float]:
-            node = configurations[remote.name]
-            listens = [node.peer_address, (node.http_host, node.http_port)]
-            listens += [(node.pg_host, node.pg_port)] if node.runs_sql else []
+            config = configurations[remote.name]
+            listens = [config.node.peer_address, (config.ports.http_host, config.ports.http_port)]
+            listens += [(config.ports.pg_host, config.ports.pg_port)] if config.node.runs_sql else []
             certificates = [f"{SETTINGS_DIRECTORY}/{kind}/node.pem" for kind in credentials.KINDS]
             order = {
                 "data_directory": DATA_DIRECTORY,
@@ -155,10 +155,10 @@ class Rollout:
         if upgrade or not all(facts.release for facts in self.facts.values()):
             self._package = describe(self._archive())
         for name, facts in self.facts.items():
-            node, generation = self._nodes.configurations[name], generation_in(facts.files.get(CONFIGURATION, ""))
-            findings[name] = check_host(node, facts, self._package, ahead[name])
+            config, generation = self._nodes.configurations[name], generation_in(facts.files.get(CONFIGURATION, ""))
+            findings[name] = check_host(config, facts, self._package, ahead[name])
             if not self._accepts_generation(generation):
-                findings[name].append(other_generation(generation, node.generation))
+                findings[name].append(other_generation(generation, config.node.generation))
         for name in self._nodes.inventory.backup_hosts:
             if not self.facts[name].has_ca_certificates:
                 findings[name].append(Finding("the backup needs CA certificates: apt-get install ca-certificates"))
@@ -176,7 +176,7 @@ class Rollout:
 
     @property
     def _replicas(self) -> int:
-        return self._nodes.configurations[self._nodes.inventory.members[0]].range_replicas
+        return self._nodes.configurations[self._nodes.inventory.members[0]].ranges.range_replicas
 
     def _check_storage(self) -> list[tuple[str, Finding]]:
         """Ask the members about the ranges, and return (host name, finding) for what the storage hosts lack."""
@@ -206,7 +206,7 @@ class Rollout:
 
     def _check_connectivity(self) -> dict[str, dict[str, str]]:
         """Return {host: {unreachable host: error}} for connections to the peer ports."""
-        addresses = {name: node.peer_address for name, node in self._nodes.configurations.items()}
+        addresses = {name: config.node.peer_address for name, config in self._nodes.configurations.items()}
         idle = {name for name in addresses if self._nodes.is_gateway(name) and self.facts[name].is_active}
 
         def ask(remote: Remote) -> dict[str, str]:
@@ -284,10 +284,10 @@ class Rollout:
         plans = list(plans)
         leader = self._nodes.cluster().leader if len(plans) > 1 else None
         for plan in sorted(plans, key=lambda plan: (plan.name == leader, plan.drops_tables)):
-            began, node = time.monotonic(), self._nodes.configurations[plan.name]
-            if node.is_member and not self.facts[plan.name].has_data:
+            began, config = time.monotonic(), self._nodes.configurations[plan.name]
+            if config.node.is_member and not self.facts[plan.name].has_data:
                 self._join(plan)
-            elif plan.drops_tables and not node.is_member:
+            elif plan.drops_tables and not config.node.is_member:
                 self._leave(plan)
             else:
                 self._change(plan)
@@ -343,7 +343,7 @@ class Rollout:
         """Return the members that have lost their data, and so must not rejoin with their old votes."""
         members = {member.name for member in self._nodes.cluster().members}
         empty = [name for name, facts in self.facts.items() if not facts.has_data]
-        return [name for name in empty if name in members and self._nodes.configurations[name].is_member]
+        return [name for name in empty if name in members and self._nodes.configurations[name].node.is_member]
 
     def forget_decision(self) -> None:
         """Record that no restore or recovery is unfinished, because all hosts are in the inventory's generation."""
@@ -419,9 +419,9 @@ class Rollout:
 
     def _join(self, plan: Plan) -> None:
         """Add a new host to the cluster, wait until it has caught up, and promote it unless it is a follower."""
-        remote, node = self._nodes.remotes[plan.name], self._nodes.configurations[plan.name]
-        host, port = node.peer_address
-        witness = ["--witness"] if node.is_witness else []
+        remote, config = self._nodes.remotes[plan.name], self._nodes.configurations[plan.name]
+        host, port = config.node.peer_address
+        witness = ["--witness"] if config.node.is_witness else []
         self._nodes.run_at_leader("member", "add", plan.name, "--host", host, "--port", str(port), *witness)
         self._apply(plan)
         if self._nodes.is_gateway(plan.name):
@@ -493,7 +493,7 @@ class Rollout:
     def _apply(self, plan: Plan) -> None:
         remote = self._nodes.remotes[plan.name]
         if plan.encrypts:
-            script = encryption_script(plan.release, self._nodes.configurations[plan.name].kms_key)
+            script = encryption_script(plan.release, self._nodes.configurations[plan.name].encryption.kms_key)
             for line in remote.run(script, seconds_max=None).splitlines():
                 if line.startswith("warning"):
                     self._say(f"{plan.name}: {line}")
@@ -508,7 +508,7 @@ class Rollout:
     def _wait(self, remote: Remote) -> None:
         """Wait until the node is ready. Raise RemoteError, with the tail of its log, if it fails or times out."""
         self._wait_for_status(remote)
-        if self._nodes.configurations[remote.name].fork_gateways:
+        if self._nodes.configurations[remote.name].lifecycle.fork_gateways:
             # The parent is ready before it has forked a gateway, and only one of those shows that the host works.
             self._nodes.sql(remote.name, "SELECT 1")
             self._wait_for_status(remote)
@@ -566,7 +566,7 @@ class Rollout:
         self._nodes.sql(first, f"ALTER ROLE postgres PASSWORD '{password}'")
         os.replace(drawn, file)
         node, host = self._nodes.configurations[first], self._nodes.inventory.hosts[first]
-        target = f"host={host.address} port={node.pg_port} user=postgres dbname=postgres"
+        target = f"host={host.address} port={node.ports.pg_port} user=postgres dbname=postgres"
         target += f" sslmode=verify-full sslrootcert={self._kept / 'clients' / 'ca.pem'}"
         self._say(f"the password of postgres is in {file}; connect with:")
         self._say(f"    PGPASSWORD=$(cat {shlex.quote(str(file))}) psql {shlex.quote(target)}")

@@ -22,7 +22,7 @@ from deploy.backup.listing import read_listing
 from deploy.backup.planning import RestorePoint, parse_restore_point
 from deploy.backup.restore import plan_restore, restore
 from deploy.backup.target import open_target
-from deploy.config import Config
+from deploy.config import Config, FlatConfig
 from deploy.data.disk_space import DiskSpace
 from deploy.data.view_consumer import install_received_base
 from deploy.data_directory import ASIDE_NAME, LOCK_NAME, RESTORING_NAME, lock, refuse_unfinished
@@ -62,12 +62,12 @@ class Step(msgspec.Struct, frozen=True):
     @property
     def config(self) -> Config:
         """Return the node's configuration."""
-        return msgspec.convert(self.settings, Config)
+        return Config.of(**msgspec.structs.asdict(msgspec.convert(self.settings, FlatConfig)))
 
     @property
     def directory(self) -> Path:
         """Return the node's data directory."""
-        return Path(self.config.data_directory)
+        return Path(self.config.node.data_directory)
 
     @property
     def journal(self) -> ReplicaSettings:
@@ -116,7 +116,7 @@ def _open(step: Step) -> EncryptingTarget:
 
 
 def _survey(step: Step) -> survivor.Survivor:
-    install_received_base(SystemDisk(), step.directory, has_tables=step.config.has_all_tables)
+    install_received_base(SystemDisk(), step.directory, has_tables=step.config.node.has_all_tables)
     return survivor.survey(SystemDisk(), step.journal)
 
 
@@ -129,7 +129,7 @@ def _list_ranges(step: Step) -> list[RangeCopy]:
 
 
 def _found(step: Step) -> None:
-    own = Peer(step.config.name, *step.config.peer_address, step.config.is_witness)
+    own = Peer(step.config.node.name, *step.config.node.peer_address, step.config.node.is_witness)
     survivor.found_cluster(SystemDisk(), step.journal, own)
 
 
@@ -148,7 +148,7 @@ def _begin_upload(step: Step) -> None:
     if (path := Path(step.target)).exists():
         shutil.rmtree(path)
     path.mkdir(0o700)
-    unlock(path, step.config.kms_key)
+    unlock(path, step.config.encryption.kms_key)
 
 
 def _check(step: Step) -> End:

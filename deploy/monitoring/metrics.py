@@ -184,7 +184,7 @@ def _backup(value: Callable[[BackupRecord], float]) -> Callable[[Node], float | 
     """Build a metric callback that reads the last backup's status, and returns None if there is none."""
 
     def read(node: Node) -> float | None:
-        record = read_record(Path(node.config.data_directory))
+        record = read_record(Path(node.config.node.data_directory))
         return None if record is None else value(record)
 
     return read
@@ -197,7 +197,7 @@ def _served(value: Callable[[Services], float]) -> Callable[[Node], float | None
 
 def _replicated(value: Callable[[Replica], float | Histogram]) -> Callable[[Node], float | Histogram | None]:
     """Build a metric callback that reads the journal replica, and returns None on a node that is not a member."""
-    return lambda node: value(node.replica) if node.config.is_member else None
+    return lambda node: value(node.replica) if node.config.node.is_member else None
 
 
 def _kept(value: Callable[[RetainedEvents], float]) -> Callable[[Node], float | None]:
@@ -224,7 +224,7 @@ def _remote(value: Callable[[RemoteStore], float | Labelled]) -> Callable[[Node]
     """Build a metric callback that reads the store of a stateless gateway, and returns None on any other node."""
 
     def read(node: Node) -> float | Labelled | None:
-        is_stateless = node.services is not None and node.config.kind == "gateway"
+        is_stateless = node.services is not None and node.config.node.kind == "gateway"
         return value(cast("RemoteStore", node.services.view.store)) if node.services and is_stateless else None
 
     return read
@@ -250,7 +250,7 @@ def _members(value: Callable[[MemberReport], float | None]) -> Callable[[Node], 
     """Build a metric callback that returns one value per cluster member, as seen from this node."""
 
     def values(node: Node) -> Labelled:
-        members = node.replica.report().members if node.config.members and node.config.is_member else ()
+        members = node.replica.report().members if node.config.node.members and node.config.node.is_member else ()
         found = {each.member.name: value(each) for each in members}
         return {name: number for name, number in found.items() if number is not None}
 
@@ -302,7 +302,7 @@ METRICS: tuple[Metric, ...] = (
         "boreal_replication_lag_seconds",
         "Time from a transaction's commit until this member applied it, by this host's clock. Sampled once per "
         "applied batch, for its newest transaction. Reported only by the members of a cluster.",
-        lambda node: node.replica.reads.lag if node.config.members and node.config.is_member else None,
+        lambda node: node.replica.reads.lag if node.config.node.members and node.config.node.is_member else None,
     ),
     gauge(
         "boreal_feed_lag_seconds",

@@ -15,7 +15,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from deploy.config import Config, ConfigError
+from deploy.config import AccessSettings, Config, ConfigError
 from frontend.access.memberships import roles_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.identity import password_expired
@@ -85,7 +85,7 @@ def load_access(config: Config) -> AuthConfig:
     Raises:
         ConfigError: A file is unreadable or invalid, or a rule requires a file that is not configured.
     """
-    rules = _require_valid(f"hba_file {config.hba_file}", read_rules(config))
+    rules = _require_valid(f"hba_file {config.access.hba_file}", read_rules(config))
     for rule in rules:
         needs = (
             "token_keys_file"
@@ -94,36 +94,36 @@ def load_access(config: Config) -> AuthConfig:
             if "clientcert" in rule.options
             else ""
         )
-        if needs and not getattr(config, needs):
-            raise ConfigError(f"hba_file {config.hba_file}: line {rule.line} needs the setting {needs}")
+        if needs and not getattr(config.access, needs):
+            raise ConfigError(f"hba_file {config.access.hba_file}: line {rule.line} needs the setting {needs}")
     mappings: Sequence[NameMapping] = ()
-    if config.ident_file:
-        mappings = _require_valid(f"ident_file {config.ident_file}", read_mappings(config))
+    if config.access.ident_file:
+        mappings = _require_valid(f"ident_file {config.access.ident_file}", read_mappings(config.access))
     has_iam = any(rule.method == "iam" for rule in rules)
-    return AuthConfig(rules, mappings, _token_keys(config), _iam(config) if has_iam else None)
+    return AuthConfig(rules, mappings, _token_keys(config.access), _iam(config) if has_iam else None)
 
 
 def read_rules(config: Config) -> list[AccessRule | FaultyLine]:
     """Parse the current contents of `hba_file`, or return the built-in rules if it is not set."""
-    if config.hba_file:
-        return _read(config.hba_file, parse_rules)
-    if config.profile != "postgres":
+    if config.access.hba_file:
+        return _read(config.access.hba_file, parse_rules)
+    if config.node.profile != "postgres":
         return parse_rules(ALWAYS_IAM)
-    return parse_rules(ALWAYS_SCRAM if config.authentication == "scram" else LOOPBACK_TRUST)
+    return parse_rules(ALWAYS_SCRAM if config.access.authentication == "scram" else LOOPBACK_TRUST)
 
 
-def read_mappings(config: Config) -> list[NameMapping | FaultyLine]:
+def read_mappings(access: AccessSettings) -> list[NameMapping | FaultyLine]:
     """Parse the current contents of `ident_file`, or return an empty list if it is not set."""
-    return _read(config.ident_file, parse_mappings) if config.ident_file else []
+    return _read(access.ident_file, parse_mappings) if access.ident_file else []
 
 
-def _token_keys(config: Config) -> Sequence[Ed25519PublicKey]:
-    if not config.token_keys_file:
+def _token_keys(access: AccessSettings) -> Sequence[Ed25519PublicKey]:
+    if not access.token_keys_file:
         return ()
     from frontend.wire.auth.tokens import load_public_keys  # imported lazily: few nodes use tokens
 
     try:
-        return load_public_keys(Path(config.token_keys_file))
+        return load_public_keys(Path(access.token_keys_file))
     except (OSError, ValueError) as error:
         raise ConfigError(f"token_keys_file: {error}") from error
 
@@ -134,7 +134,7 @@ def _iam(config: Config) -> IamVerifier:
     from frontend.wire.auth.policies import InvalidPolicy, read_policy
 
     keys = AccessKeys(config.access_keys_path)
-    policy_file = Path(config.cluster_policy_file) if config.cluster_policy_file else None
+    policy_file = Path(config.access.cluster_policy_file) if config.access.cluster_policy_file else None
     try:
         keys.all()
         if policy_file is not None:

@@ -60,18 +60,15 @@ class Client(JournalPart):
         Raises:
             NoMember: No member with a quorum answered within `CONNECT_SECONDS_MAX`.
         """
-        config, context, began = self.config, self.context, time.perf_counter()
-        self.endpoint = Endpoint(
-            context.environment, config.peer_cluster, config.name, config.region, *context.peer_tls
-        )
-        context.closing.push_async_callback(self.endpoint.close)
-        host, port = config.peer_address
+        node, context, began = self.config.node, self.context, time.perf_counter()
+        self.endpoint = context.open_endpoint()
+        host, port = node.peer_address
         with naming("peer_port", port):
             listening = await self.endpoint.listen(host, port)
         self.address = Peer(
-            config.name, host, listening.sockets[0].getsockname()[1] if isinstance(listening, PeerListener) else port
+            node.name, host, listening.sockets[0].getsockname()[1] if isinstance(listening, PeerListener) else port
         )
-        client = self.client = JournalClient(self.endpoint, config.peers, predicts=config.runs_sql)
+        client = self.client = JournalClient(self.endpoint, node.peers, predicts=node.runs_sql)
         self.lifetime = client.lifetime
         try:
             await client.start(CONNECT_SECONDS_MAX)

@@ -18,6 +18,7 @@ from deploy.data.disk_space import DiskSpace
 from deploy.node.memory import MemoryGuard
 from journal.environment import Environment
 from journal.errors import BorealError
+from journal.remote.channel import Endpoint
 
 RESTART_SECONDS = 60.0
 
@@ -43,17 +44,24 @@ class NodeContext:
         self.environment = environment
         self.fail = fail
         self.hosted_as = hosted_as
-        self.directory = Path(config.data_directory)
-        self.retention_us = round(config.retention_hours * HOUR_US)
-        self.memory = MemoryGuard(config.memory_bytes)
+        self.directory = Path(config.node.data_directory)
+        self.retention_us = round(config.retention.retention_hours * HOUR_US)
+        self.memory = MemoryGuard(config.limits.memory_bytes)
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
 
     @cached_property
     def disk(self) -> DiskSpace:
         """Return the space on the file system of the data directory, which must exist. Only members have a reserve."""
-        reserve_bytes = self.config.disk_reserve_bytes if self.config.is_member else 0
+        reserve_bytes = self.config.retention.disk_reserve_bytes if self.config.node.is_member else 0
         return DiskSpace(self.directory, None if reserve_bytes < 0 else reserve_bytes)
+
+    def open_endpoint(self) -> Endpoint:
+        """Create this node's end of its channels, and have it closed with the node."""
+        node = self.config.node
+        endpoint = Endpoint(self.environment, node.peer_cluster, node.name, node.region, *self.peer_tls)
+        self.closing.push_async_callback(endpoint.close)
+        return endpoint
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a task for the lifetime of the node. An exception in the task stops the node."""

@@ -144,7 +144,9 @@ class Eraser:
             await self._step("checking for other copies", self._await_copies(), before_us)
             if any(erased_us(view) < before_us for view in self._views()):
                 return  # a copy has become a replica
-            now_us = 0 if self._journal.config.kind == "gateway" else self._journal.context.environment.clock.wall_us()
+            now_us = (
+                0 if self._journal.config.node.kind == "gateway" else self._journal.context.environment.clock.wall_us()
+            )
             finished = Report(before_us, now_us)
             save_finished(self._directory, finished)
             self._finished = finished
@@ -215,7 +217,7 @@ def _may_have_files(directory: Path) -> bool:
 def _origin(journal: JournalPart, name: str) -> str:
     """Return a text that changes when a node's directory is restored from a backup, or a member's is replaced."""
     members = journal.replica.membership.configuration.members if isinstance(journal, Member) else ()
-    return " ".join([journal.config.peer_cluster, *[str(each.added) for each in members if each.name == name]])
+    return " ".join([journal.config.node.peer_cluster, *[str(each.added) for each in members if each.name == name]])
 
 
 async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:

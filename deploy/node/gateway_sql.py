@@ -37,7 +37,7 @@ class GatewayClient(Client):
     log: RemoteEventLog
 
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
-        cache_bytes, timeout_seconds = self.config.cache_bytes, self.config.storage_timeout_seconds
+        cache_bytes, timeout_seconds = self.config.limits.cache_bytes, self.config.ranges.storage_timeout_seconds
         self.remote = GatewayView(
             path, seed, self.endpoint, cache_bytes=cache_bytes, timeout_seconds=timeout_seconds, later=write_behind
         )
@@ -48,7 +48,9 @@ class GatewayClient(Client):
         client, view, context = self.client, self.view, self.context
         client.subscribe(self.remote.apply, view.frontier.position, commit_ts=view.frontier.commit_ts, rows=False)
         self.log = RemoteEventLog(client)
-        self.lease = NodeLease(view, client, context.environment.clock, self.name, self.address, self.config.region)
+        self.lease = NodeLease(
+            view, client, context.environment.clock, self.name, self.address, self.config.node.region
+        )
         await self.lease.acquire(partial(client.call, TRANSACTION_ID, 0))
         context.closing.push_async_callback(self._release)
         await self.log.start()
@@ -56,7 +58,7 @@ class GatewayClient(Client):
     @property
     def name(self) -> str:
         """Return the gateway's name in its region. The forked gateways of a host share the name of their node."""
-        return f"{self.config.name}/{self.context.hosted_as}" if self.context.hosted_as else self.config.name
+        return f"{self.config.node.name}/{self.context.hosted_as}" if self.context.hosted_as else self.config.node.name
 
     async def _release(self) -> None:
         if self.lifetime.running:
@@ -74,7 +76,7 @@ class GatewaySql(SqlPart):
     def __init__(self, part: GatewayClient, limits: WireLimits, *, has_tls: bool) -> None:
         config, client, view, lease = part.config, part.client, part.view, part.lease
         self._part = part
-        clock, roster = client.environment.clock, partial(gateways_in, view, config.region)
+        clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
         backend = Backend(
             view=view,
             remote=part.remote,
@@ -133,11 +135,11 @@ class GatewaySql(SqlPart):
         """Find the region's lock manager, and wait up to `join_seconds` for the storage nodes."""
         members: dict[str, Peer] = {}
         with contextlib.suppress(ConnectionError):  # those members also connect to this gateway
-            members = await self._part.client.call(SQL_MEMBERS, self.config.region)
+            members = await self._part.client.call(SQL_MEMBERS, self.config.node.region)
         await asyncio.gather(self.services.region.join(members), self._find_storage())
 
     async def _find_storage(self) -> None:
-        router, deadline = self._part.remote.router, time.monotonic() + self.config.join_seconds
+        router, deadline = self._part.remote.router, time.monotonic() + self.config.consensus.join_seconds
         while self.waiting_for and time.monotonic() < deadline:
             for link in router.links.values():  # the view does this only once a second
                 router.connect(link)

@@ -66,12 +66,12 @@ class NodeHttpServer:
         others: Callable[[], Collection[LoggedIn]],
     ) -> None:
         login = Login(admission, node.view, others)
-        config = node.config
+        config, ports = node.config, node.config.ports
         limits = SqlLimits(
-            config.http_sql_request_bytes_max,
-            config.http_sql_result_bytes_max,
-            config.http_sql_rows_max,
-            config.http_sql_seconds_max,
+            ports.http_sql_request_bytes_max,
+            ports.http_sql_result_bytes_max,
+            ports.http_sql_rows_max,
+            ports.http_sql_seconds_max,
         )
         self._sql = SqlEndpoint(partial(_listener_of, node), limits)
         routes = AdminHandlers(control).routes + self._sql.routes + console_routes(partial(_site, config, login))
@@ -79,7 +79,7 @@ class NodeHttpServer:
         if (sql := node.sql) is not None and sql.services.backend.stream is not None:
             self._streams = StreamEndpoint(sql.services, sql.services.backend.stream, login, VERSION, sql.registry)
             routes += self._streams.routes
-        browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
+        browsers = BrowserPolicy([ports.http_host, *ports.http_allowed_hosts], ports.http_allowed_origins)
         self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes, history=node.history.points)
         if sql is not None:
             sql.services.sessions.http_connections = self._server.connections
@@ -113,16 +113,16 @@ class NodeHttpServer:
 
 
 def _site(config: Config, login: Login, request: web.Request) -> Site:
-    site = Site(profile=config.profile, trusts=login.trusts(request), is_witness=not config.runs_sql)
-    if config.profile != "postgres":
+    site = Site(profile=config.node.profile, trusts=login.trusts(request), is_witness=not config.node.runs_sql)
+    if config.node.profile != "postgres":
         site.region, site.endpoint = config.aws_region, config.endpoint_name
     return site
 
 
 def _listener_of(node: Served) -> Listener:
     """Return the listener that serves the node's SQL sessions. Raise SqlError if there is none."""
-    if not node.config.runs_sql:
-        message = f"this node is a {node.config.kind} and does not run SQL"
+    if not node.config.node.runs_sql:
+        message = f"this node is a {node.config.node.kind} and does not run SQL"
         raise SqlError("0A000", message, hint="Connect to another node.")
     if node.listener is None:
         raise SqlError("57P03", "the database system is starting up")

@@ -77,7 +77,7 @@ class JournalPart(ABC):
     @property
     def name(self) -> str:
         """Return a name that no other running node has."""
-        return self.config.name
+        return self.config.node.name
 
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""
@@ -142,7 +142,7 @@ class JournalPart(ABC):
         """Wait up to `join_seconds` until this node has applied everything that is committed."""
         if self.readiness is None:
             return
-        joined = asyncio.ensure_future(self.readiness.joined(self.config.join_seconds))
+        joined = asyncio.ensure_future(self.readiness.joined(self.config.consensus.join_seconds))
         ends: tuple[asyncio.Future[Any], ...] = (joined, self.lifetime.failed)
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         if self.lifetime.failed.done():

@@ -12,12 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
 import time
 from functools import partial
 from os.path import abspath
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from deploy.admin.api import RangeLocation, RangeLocations
 from deploy.config import Config
@@ -27,25 +25,17 @@ from deploy.data.space_recovery import SpaceRecovery
 from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
 from deploy.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
 from deploy.monitoring.status import ClusterStatus, NodeStatus, cluster_status, utc_text
+from deploy.node.context import HOUR_US, naming
+from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
 from deploy.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.configuration import Peer
-from journal.environment import Environment
 from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.ranges.range_map import RangeMap
 from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, StorageView
-
-if TYPE_CHECKING:
-    pass
-
-from deploy.node.context import HOUR_US, naming
-from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
-
-if TYPE_CHECKING:
-    pass
 
 logger = logging.getLogger(__name__)
 
@@ -73,22 +63,29 @@ class Member(JournalPart):
         """Open the view and the replica, and replay the events that the view lacks."""
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
-        install_received_base(context.environment.disk, context.directory, has_tables=config.has_all_tables)
+        install_received_base(context.environment.disk, context.directory, has_tables=config.node.has_all_tables)
         following: ViewConsumer | None = None
-        if not config.is_witness:
+        if not config.node.is_witness:
             following = ViewConsumer(
                 context.directory,
-                config.cache_bytes,
-                has_tables=config.has_all_tables,
+                config.limits.cache_bytes,
+                has_tables=config.node.has_all_tables,
                 write_buffer_bytes=context.disk.fitted(4 * WRITE_BUFFER_BYTES) // 4,  # a compaction rewrites many
             )
             closing.callback(following.close)
-        replica = self.replica = _replica(config, context.environment, context.disk, *context.peer_tls)
+        replica = self.replica = Replica(
+            context.environment,
+            replica_settings(config, context.disk),
+            address=config.node.peer_address,
+            peers=config.node.peers,
+            server_tls=context.peer_tls[0],
+            client_tls=context.peer_tls[1],
+        )
         if context.disk.reserve_bytes:
             replica.space.measure, replica.space.reserve_bytes = context.disk.measure, context.disk.reserve_bytes
         self.lifetime = replica.lifetime
         view_opened = time.perf_counter()
-        with naming("peer_port", config.peer_address[1]):
+        with naming("peer_port", config.node.peer_address[1]):
             await replica.start()
         journal_opened = time.perf_counter()
         closing.push_async_callback(replica.stop)
@@ -96,7 +93,7 @@ class Member(JournalPart):
         context.spawn(self._check_space())
         replayed = 0
         if following is not None:
-            replayed = await following.follow(replica, is_member=bool(config.members))
+            replayed = await following.follow(replica, is_member=bool(config.node.members))
             self.view = following.view
         view_current = time.perf_counter()
         self.retention = self._retention()
@@ -107,7 +104,7 @@ class Member(JournalPart):
         context.disk.unwritten_bytes = partial(self._view_bytes, "rocksdb.cur-size-all-mem-tables")
         if not context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
             context.disk.data_bytes = lambda: self._event_bytes + self._view_bytes("rocksdb.live-sst-files-size")
-        if config.members:
+        if config.node.members:
             self.probe_with(partial(replica.reads.barrier, for_client=False))
             if self.view is not None:
                 self._serve_other_nodes(self.view)
@@ -118,40 +115,32 @@ class Member(JournalPart):
 
     def _serve_other_nodes(self, view: StorageView) -> None:
         """Accept the channels of gateways and storage nodes on the peer port."""
-        from journal.remote.channel import Endpoint  # a single node needs none of these
-        from journal.remote.port import MemberPort
+        from journal.remote.port import MemberPort  # a single node needs none of these
         from storage.ranges.placement import PlacementLimits
         from storage.ranges.placer import Placer
         from storage.ranges.system_view import serve_system_keys
         from storage.ranges.transfer import RangeLender
 
         config, context, replica = self.config, self.context, self.replica
-        endpoint = Endpoint(context.environment, config.peer_cluster, config.name, config.region, *context.peer_tls)
-        self.endpoint = endpoint
+        endpoint = self.endpoint = context.open_endpoint()
         self.gateway_services = GatewayServices(replica, endpoint)
-        context.closing.push_async_callback(endpoint.close)
         serve_system_keys(endpoint, view)
         endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(self._cluster_status()))
-        limits = PlacementLimits(config.range_bytes_max, config.range_replicas, config.replica_lost_seconds)
+        limits = PlacementLimits(
+            config.ranges.range_bytes_max, config.ranges.range_replicas, config.ranges.replica_lost_seconds
+        )
         self.placer = Placer(
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
-        self.reads = ReplicaReads(
-            replica.reads,
-            context.environment.clock,
-            preference=config.read_path,
-            error_us=config.clock_error_us if config.clock_error_us >= 0 else None,
-            fast_commit=config.fast_commit,
-            timeout_seconds=READ_SECONDS_MAX,
-        )
+        self.reads = ReplicaReads(replica.reads, context.environment.clock, config.consensus, READ_SECONDS_MAX)
         MemberPort(replica, endpoint).confirm = self.reads.confirm
-        if config.has_all_tables:
+        if config.node.has_all_tables:
             lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)
             context.closing.push_async_callback(lender.close)
         else:
-            slots = member_slots(view, replica, config.node_id)
+            slots = member_slots(view, replica, config.node.node_id)
             self.slot_retention = SlotRetention(
-                slots, replica.events, bytes_max=config.slot_bytes_max, retention_us=context.retention_us
+                slots, replica.events, bytes_max=config.retention.slot_bytes_max, retention_us=context.retention_us
             )
 
     def run(self) -> None:
@@ -178,7 +167,7 @@ class Member(JournalPart):
     def journal_fills_disk(self) -> bool:
         """Check whether the journal is kept forever, on a disk that is half full."""
         config, disk = self.config, self.context.disk
-        is_unlimited = not (config.journal_retention_hours or config.journal_bytes_max)
+        is_unlimited = not (config.retention.journal_retention_hours or config.retention.journal_bytes_max)
         return is_unlimited and fills_disk(self._event_bytes, disk.free_bytes, disk.total_bytes)
 
     async def _check_space(self) -> None:
@@ -201,11 +190,11 @@ class Member(JournalPart):
         ranges = []
         for each in found.ranges:
             nodes = [found.nodes[one.node] for one in each.replicas if one.state == "serving"]
-            nodes.sort(key=lambda node: node.region != config.region)
+            nodes.sort(key=lambda node: node.region != config.node.region)
             ranges.append(RangeLocation(each.low, each.high, [Peer(node.name, node.host, node.port) for node in nodes]))
-        ca, certificate, key = map(abspath, (config.peer_ca_file, config.peer_certificate_file, config.peer_key_file))
+        ca, certificate, key = map(abspath, config.node.peer_files)
         files = (ca, certificate, key) if self.context.peer_tls[0] is not None else None
-        return RangeLocations(config.peer_cluster, config.name, config.region, files, ranges)
+        return RangeLocations(config.node.peer_cluster, config.node.name, config.node.region, files, ranges)
 
     async def horizon(self) -> int:
         """Invalidate the slots that lag too far. Return the commit timestamp (µs) from which to keep history, or 0."""
@@ -226,9 +215,9 @@ class Member(JournalPart):
         return await replica.submit(Proposal(replica.transaction_ids.next(), replica.frontier.commit_ts, writes))
 
     def _retention(self) -> Retention:
-        config, replica = self.config, self.replica
+        settings, replica = self.config.retention, self.replica
         return Retention(
-            Limits(round(config.journal_retention_hours * HOUR_US), config.journal_bytes_max),
+            Limits(round(settings.journal_retention_hours * HOUR_US), settings.journal_bytes_max),
             self.context.directory / BASE_NAME,
             replica,
             self.view,
@@ -287,65 +276,48 @@ class Member(JournalPart):
         status.cluster = self._cluster_status()
 
     def _cluster_status(self) -> ClusterStatus:
-        config, replica = self.config, self.replica
+        node, replica = self.config.node, self.replica
         cluster = cluster_status(
             replica.report(),
-            cluster=config.peer_cluster,
+            cluster=node.peer_cluster,
             now_us=self.context.environment.clock.wall_us(),
             has_majority=self.readiness is not None and self.readiness.has_majority,
             read_path=None,
         )
         cluster.clock_distrusted = replica.reads.clock_watch.distrusted
         for each in cluster.members:
-            each.runs_sql = config.runs_sql if each.name == config.name else replica.transport.has_gateway_at(each.name)
+            each.runs_sql = node.runs_sql if each.name == node.name else replica.transport.has_gateway_at(each.name)
         return cluster
 
 
 def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:
     """Return the journal's share of a member's settings."""
-    segment_bytes = disk.fitted(config.journal_segment_bytes)
+    segment_bytes = disk.fitted(config.segments.journal_segment_bytes)
     return ReplicaSettings(
-        node=config.node_id,
-        name=config.name,
-        cluster=config.peer_cluster,
-        region=config.region,
-        directory=str(Path(config.data_directory) / "journal"),
-        base_directory=config.data_directory,
-        joining=config.joins,
-        witness=config.is_witness,
-        has_tables=config.has_all_tables,
-        has_gateway=config.runs_sql,
-        window_us=config.conflict_window_seconds * 1_000_000,
-        transaction_bytes_max=config.transaction_bytes_max,
-        staged_bytes_max=2 * config.transaction_bytes_max,
+        node=config.node.node_id,
+        name=config.node.name,
+        cluster=config.node.peer_cluster,
+        region=config.node.region,
+        directory=str(Path(config.node.data_directory) / "journal"),
+        base_directory=config.node.data_directory,
+        joining=config.node.joins,
+        witness=config.node.is_witness,
+        has_tables=config.node.has_all_tables,
+        has_gateway=config.node.runs_sql,
+        window_us=config.limits.conflict_window_seconds * 1_000_000,
+        transaction_bytes_max=config.limits.transaction_bytes_max,
+        staged_bytes_max=2 * config.limits.transaction_bytes_max,
         raft_segment_bytes=segment_bytes,
         event_segment_bytes=2 * segment_bytes,
-        events_compressed=config.journal_compressed,
+        events_compressed=config.segments.journal_compressed,
         compact_bytes=2 * segment_bytes,
         lagging_bytes_max=4 * disk.fitted(ReplicaSettings.lagging_bytes_max // 4),
-        heartbeat_seconds=config.heartbeat_ms / 1000,
-        election_seconds_min=config.election_ms / 1000,
-        election_seconds_max=2 * config.election_ms / 1000,
+        heartbeat_seconds=config.consensus.heartbeat_ms / 1000,
+        election_seconds_min=config.consensus.election_ms / 1000,
+        election_seconds_max=2 * config.consensus.election_ms / 1000,
         read_timeout_seconds=READ_SECONDS_MAX,
-        closed_seconds=config.closed_ms / 1000,
-        leader_preferred=config.leader_preferred,
-        fast_commit=config.fast_commit,
-        commit_lead_ms=config.commit_lead_ms,
-    )
-
-
-def _replica(
-    config: Config,
-    environment: Environment,
-    disk: DiskSpace,
-    server_tls: ssl.SSLContext | None,
-    client_tls: ssl.SSLContext | None,
-) -> Replica:
-    return Replica(
-        environment,
-        replica_settings(config, disk),
-        address=config.peer_address,
-        peers=config.peers,
-        server_tls=server_tls,
-        client_tls=client_tls,
+        closed_seconds=config.consensus.closed_ms / 1000,
+        leader_preferred=config.consensus.leader_preferred,
+        fast_commit=config.consensus.fast_commit,
+        commit_lead_ms=config.consensus.commit_lead_ms,
     )

@@ -39,17 +39,17 @@ class MemberSql(SqlPart):
         backend = Backend(
             view=view,
             remote=None,
-            journal=JournalAdapter(replica, retries=bool(config.members)),
+            journal=JournalAdapter(replica, retries=bool(config.node.members)),
             history=HistoryAdapter(replica.events, replica.reads.closed_now_us),
             next_transaction_id=ids.next,
             several_ids=ids.several,
-            node_id=config.node_id,
+            node_id=config.node.node_id,
             reads=member.reads or LocalReads(),
             stream=JournalTailer(replica.events, view, replica.applier.mark_active),
-            region=Region(config.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us),
+            region=Region(config.node.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us),
             hurry=partial(replica.reads.barrier, lambda _: None),
-            is_multi_region=replica.transport.is_multi_region if config.members else lambda: False,
-            member_formats=replica.transport.member_formats if config.members else dict,
+            is_multi_region=replica.transport.is_multi_region if config.node.members else lambda: False,
+            member_formats=replica.transport.member_formats if config.node.members else dict,
             begin_derivation=self._begin_derivation,
             member_room_bytes=replica.space.least_room_bytes,
             fetch_ranges=member.fetch_ranges,
@@ -59,7 +59,7 @@ class MemberSql(SqlPart):
             monotonic=clock.monotonic,
         )
         super().__init__(member, backend, ids, limits, has_tls=has_tls)
-        if config.members:
+        if config.node.members:
             self.cancel_elsewhere = replica.broadcast_note
         replica.on_note = self.registry.forwarded
         member.slot_retention = self.services.slot_retention
@@ -70,7 +70,8 @@ class MemberSql(SqlPart):
     def _roster(self) -> dict[str, Peer]:
         if self._for_gateways is None:
             return {}
-        return gateways_in(self.services.view, self.config.region) | self._for_gateways.sql_members(self.config.region)
+        region = self.config.node.region
+        return gateways_in(self.services.view, region) | self._for_gateways.sql_members(region)
 
     def _granting_leader(self) -> Peer | None:
         return self._for_gateways.granting_leader() if self._for_gateways is not None else None

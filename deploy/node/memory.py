@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from deploy.config import Config, ConfigError
+from deploy.config import ConfigError, LimitSettings
 from journal.system import anonymous_bytes, host_memory_bytes, malloc_trim, own_memory_gauge, private_bytes
 
 logger = logging.getLogger(__name__)
@@ -42,29 +42,29 @@ Relieve = Callable[[int, dict[int, int]], int]
 """Given the excess and each forked worker's bytes by process ID, ends work and returns the number of ended items."""
 
 
-def with_memory_shares(config: Config) -> Config:
-    """Return the configuration with `memory_bytes` resolved, and with defaults above their share lowered to it.
+def with_memory_shares(limits: LimitSettings) -> LimitSettings:
+    """Return the limits with `memory_bytes` resolved, and with defaults above their share lowered to it.
 
     Raises:
         ConfigError: `memory_bytes` is too small, or `cache_bytes` does not fit in it.
     """
-    limit_bytes = config.memory_bytes or max(round(HOST_SHARE * host_memory_bytes()), MEMORY_BYTES_MIN)
+    limit_bytes = limits.memory_bytes or max(round(HOST_SHARE * host_memory_bytes()), MEMORY_BYTES_MIN)
     if limit_bytes < MEMORY_BYTES_MIN:
         raise ConfigError(f"memory_bytes: must be 0 or at least {MEMORY_BYTES_MIN}")
-    defaults = Config()
+    defaults = LimitSettings()
     lowered = {
-        name: min(getattr(config, name), limit_bytes // divisor)
+        name: min(getattr(limits, name), limit_bytes // divisor)
         for name, divisor in SHARES.items()
-        if getattr(config, name) == getattr(defaults, name)
+        if getattr(limits, name) == getattr(defaults, name)
     }
-    config = msgspec.structs.replace(config, memory_bytes=limit_bytes, **lowered)
+    limits = msgspec.structs.replace(limits, memory_bytes=limit_bytes, **lowered)
     # RocksDB allocates the cache's hash table up front, so a huge cache would fail immediately.
-    if config.cache_bytes > (allowed_bytes := min(limit_bytes, host_memory_bytes())):
+    if limits.cache_bytes > (allowed_bytes := min(limit_bytes, host_memory_bytes())):
         raise ConfigError(
-            f"cache_bytes {config.cache_bytes} is more than the {allowed_bytes} bytes that memory_bytes and this "
+            f"cache_bytes {limits.cache_bytes} is more than the {allowed_bytes} bytes that memory_bytes and this "
             "host's memory allow"
         )
-    return config
+    return limits
 
 
 class MemoryGuard:

@@ -13,7 +13,7 @@ from pathlib import Path
 import sdnotify
 
 from deploy import logs
-from deploy.config import Config, ConfigError
+from deploy.config import Config, ConfigError, EncryptionSettings
 from deploy.debug import stacks
 from deploy.keys.fscrypt import read_wrapped_key
 from journal import system
@@ -22,16 +22,16 @@ from storage import optimizations
 
 def prepare_process(config: Config, **process: object) -> None:
     """Set up this process to run a node. Log records have the fields of `process`."""
-    if config.fork_gateways:
+    if config.lifecycle.fork_gateways:
         system.require_linux("fork_gateways")
     gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
     system.raise_file_limit()
     os.umask(0o077)
-    logs.configure(config.log_level, config.log_format, audits=config.audit_log, **process)
-    optimizations.turn_off(config.optimizations_off)
-    if config.optimizations_off:
-        logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.optimizations_off))
-    optimizations.check_plans = config.check_plans
+    logs.configure(config.logging.log_level, config.logging.log_format, audits=config.logging.audit_log, **process)
+    optimizations.turn_off(config.execution.optimizations_off)
+    if config.execution.optimizations_off:
+        logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.execution.optimizations_off))
+    optimizations.check_plans = config.execution.check_plans
     faulthandler.enable()  # print a traceback on a crash in C code
     stacks.install_handler()
     # The parser and binder recurse on deeply nested SQL. Beyond this limit a statement fails with 54001.
@@ -45,11 +45,16 @@ def unlock_data(config: Config) -> None:
         EncryptionError, OSError: The directory cannot be encrypted or unlocked.
         ConfigError: It is encrypted, but the node has no KMS key.
     """
-    directory = Path(config.data_directory)
-    if config.kms_key:
+    directory = Path(config.node.data_directory)
+    if config.encryption.kms_key:
         from deploy.keys.watch import unlock_and_watch
 
-        unlock_and_watch(directory, config.kms_key, config.kms_check_seconds, config.kms_grace_seconds)
+        unlock_and_watch(
+            directory,
+            config.encryption.kms_key,
+            config.encryption.kms_check_seconds,
+            config.encryption.kms_grace_seconds,
+        )
     elif read_wrapped_key(directory):
         from deploy.keys.directory import kms_key_of
 
@@ -58,16 +63,16 @@ def unlock_data(config: Config) -> None:
 
 def kms_key_in_use(config: Config) -> str:
     """Return the KMS key that protects the node's directory, or "". After a rotation it differs from the setting."""
-    if not config.kms_key:
+    if not config.encryption.kms_key:
         return ""
     from deploy.keys.directory import kms_key_of
 
-    return kms_key_of(Path(config.data_directory))
+    return kms_key_of(Path(config.node.data_directory))
 
 
-def encryption_problems(config: Config) -> list[str]:
+def encryption_problems(encryption: EncryptionSettings) -> list[str]:
     """Return the warnings about the encryption of the node that this process runs."""
-    if not config.kms_key:
+    if not encryption.kms_key:
         return []
     from deploy.keys.watch import key_problems
 

@@ -34,11 +34,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from deploy import VERSION
 from deploy.admin.api import SOCKET_NAME, Control
 from deploy.backup.status_file import read_record
 from deploy.certificates import certificate_expiry_times, names_in, peer_contexts, renew_peer_contexts
-from deploy.config import Config, ConfigError
+from deploy.config import Config, ConfigError, ConsensusSettings, NodeSettings
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.disk_space import DiskSpace
 from deploy.data.retention import Retention
@@ -109,9 +111,13 @@ class Node:
     journal: JournalPart
 
     def __init__(self, config: Config, environment: Environment | None = None, *, hosted_as: int = 0) -> None:
-        self.config = config = with_memory_shares(config)
-        self._faults = Faults(Path(config.faults_file), config.peers) if config.faults_file else None
-        self._context = NodeContext(config, environment or _environment(config, self._faults), self._fail, hosted_as)
+        self.config = config = msgspec.structs.replace(config, limits=with_memory_shares(config.limits))
+        self._faults = (
+            Faults(Path(config.consensus.faults_file), config.node.peers) if config.consensus.faults_file else None
+        )
+        self._context = NodeContext(
+            config, environment or _environment(config.consensus, self._faults), self._fail, hosted_as
+        )
         self.stopped = asyncio.Event()
         self.fatal: BaseException | None = None
         self.sql: SqlPart | None = None
@@ -195,10 +201,10 @@ class Node:
         self._closing.enter_context(lock(directory))
         context.spawn(context.disk.run())
         refuse_unfinished(directory)
-        refuse_other_role(directory, config.kind)
+        refuse_other_role(directory, config.node.kind)
         make_private(directory)
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
-        context.peer_tls = _peer_tls(config)
+        context.peer_tls = _peer_tls(config.node)
         if self._faults is not None:
             context.spawn(self._faults.run())
         journal = self.journal = journal_of(context)
@@ -207,13 +213,15 @@ class Node:
         if sql_of is not None:
             self.sql = sql_of(journal, has_tls=self._tls is not None)
         roles = CatalogRoles(self.view) if self.view is not None else None
-        self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
+        self._admission = Authenticator(
+            access, roles, tls_required=config.access.tls_required, cluster=config.node.cluster
+        )
         self._closing.callback(self._admission.close)
         control = self._control = Control(
-            self.replica if config.is_member else None,
+            self.replica if config.node.is_member else None,
             directory,
-            config.peer_cluster if config.members else "",
-            Checkpoints(self.view, directory) if self.view is not None and config.is_member else None,
+            config.node.peer_cluster if config.node.members else "",
+            Checkpoints(self.view, directory) if self.view is not None and config.node.is_member else None,
             self.retention,
             lambda: journal.position,
             self._diagnostic_state,
@@ -269,7 +277,7 @@ class Node:
         try:
             tls, access = load_tls(self.config), load_access(self.config)
             if self._context.peer_tls[0] is not None:
-                renew_peer_contexts(self._context.peer_tls, *_peer_files(self.config))
+                renew_peer_contexts(self._context.peer_tls, *self.config.node.peer_files)
         except BorealError as error:
             logger.error("could not reload certificates and access rules: %s", error)
             return
@@ -306,9 +314,9 @@ class Node:
 
     async def _listen_http(self, control: Control) -> str:
         """Open the HTTP port and return its URL."""
-        host = self.config.http_host
-        with naming("http_port", self.config.http_port):
-            sockets = await lazy_listener.listen(host, self.config.http_port)
+        host = self.config.ports.http_host
+        with naming("http_port", self.config.ports.http_port):
+            sockets = await lazy_listener.listen(host, self.config.ports.http_port)
         self.http_port = sockets[0].getsockname()[1]
         self._closing.push_async_callback(self._close_http, sockets)
         self._context.spawn(self._serve_http(sockets, control))
@@ -318,7 +326,7 @@ class Node:
         """Serve the admin API on a Unix socket, and return the socket's path."""
         from deploy.admin.handlers import AdminHandlers
 
-        path = f"{self.config.pg_socket_directory}/{SOCKET_NAME}"
+        path = f"{self.config.ports.pg_socket_directory}/{SOCKET_NAME}"
         await self._closing.enter_async_context(AdminHandlers(control).serve_on(path))
         return path
 
@@ -385,29 +393,29 @@ class Node:
         storage, member_cluster = await asyncio.gather(self.journal.fetch_ranges(), self.journal.fetch_cluster())
         status = self.status()
         status.member_cluster = member_cluster
-        if self.config.members and self.view is not None and not self.view.is_closed:
+        if self.config.node.members and self.view is not None and not self.view.is_closed:
             status.stateless_gateways = [GatewayStatus(row.name, row.region) for row in live_gateways(self.view)]
         if storage is not None and storage.nodes:
             status.storage = storage
             status.problems += storage_problems(storage)
-        elif self.config.kind == "member without tables" and status.ready:
+        elif self.config.node.kind == "member without tables" and status.ready:
             status.problems.append(NO_STORAGE_NODE)
         return status
 
     def status(self) -> NodeStatus:
         """Return the status of this node, without the ranges."""
 
-        config, services = self.config, self.services
+        config, node, services = self.config, self.config.node, self.services
         backup = read_record(self._context.directory)
         status = NodeStatus(
             ready=self.is_ready,
             draining=self._draining,
             leader=False,
-            name=config.name,
-            node_id=services.backend.node_id if services is not None else config.node_id if config.is_member else 0,
-            region=config.region,
-            roles=config.roles,
-            kind=config.kind,
+            name=node.name,
+            node_id=services.backend.node_id if services is not None else node.node_id if node.is_member else 0,
+            region=node.region,
+            roles=node.roles,
+            kind=node.kind,
             version=VERSION,
             position=self.view.frontier.position if self.view is not None else 0,
             journal_position=self.journal.position,
@@ -427,7 +435,10 @@ class Node:
             if part is not None:
                 part.describe(status)
         status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
-        status.problems = [*encryption_problems(config), *problems_of(status, certificate_expiry_times(config), backup)]
+        status.problems = [
+            *encryption_problems(config.encryption),
+            *problems_of(status, certificate_expiry_times(config), backup),
+        ]
         status.problems += self.memory.problems()
         return status
 
@@ -457,8 +468,8 @@ class Node:
         if self.fatal is not None:
             return
         self.fatal = error
-        if (status := exit_status(error, is_member=self.config.is_member)) == EXIT_VIEW:
-            mark_damaged(Path(self.config.data_directory))
+        if (status := exit_status(error, is_member=self.config.node.is_member)) == EXIT_VIEW:
+            mark_damaged(Path(self.config.node.data_directory))
             logger.critical(
                 "the node is stopping: %s; the next start rebuilds the storage view from the event log", error
             )
@@ -473,15 +484,15 @@ def _import_parts(config: Config) -> tuple[type[JournalPart], Callable[..., SqlP
     Raises:
         ConfigError: The process may not open enough files to serve clients.
     """
-    if config.kind == "storage node":
+    if config.node.kind == "storage node":
         from deploy.node.storage_part import StoragePart
 
         return StoragePart, None
-    if not config.runs_sql:
+    if not config.node.runs_sql:
         return Member, None
     from deploy.node.sql_part import wire_limits
 
-    if config.kind == "gateway":
+    if config.node.kind == "gateway":
         from deploy.node.gateway_sql import GatewayClient, GatewaySql
 
         return GatewayClient, partial(GatewaySql, limits=wire_limits(config))
@@ -495,20 +506,20 @@ async def _check_ports(config: Config) -> None:
 
     The ports are released again, because clients must be refused, not kept waiting, until the node can serve them.
     """
-    addresses = {"http_port": (config.http_host, config.http_port)}
-    if config.runs_sql and not config.pg_port_shared and "LISTEN_FDS" not in os.environ:
-        addresses = {"pg_port": (config.pg_host, config.pg_port), **addresses}
-    if config.members:
-        addresses["peer_port"] = config.peer_address
+    addresses = {"http_port": (config.ports.http_host, config.ports.http_port)}
+    if config.node.runs_sql and not config.ports.pg_port_shared and "LISTEN_FDS" not in os.environ:
+        addresses = {"pg_port": (config.ports.pg_host, config.ports.pg_port), **addresses}
+    if config.node.members:
+        addresses["peer_port"] = config.node.peer_address
     for setting, (host, port) in addresses.items():
         with naming(setting, port):
             server = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
         server.close()
 
 
-def _environment(config: Config, faults: Faults | None) -> Environment:
+def _environment(consensus: ConsensusSettings, faults: Faults | None) -> Environment:
     """Build the host's environment, with the configured clock error bound and any injected faults."""
-    environment = real_environment(FixedClockError(config.clock_error_us) if config.clock_error_us >= 0 else None)
+    environment = real_environment(FixedClockError(consensus.clock_error_us) if consensus.clock_error_us >= 0 else None)
     if faults is None:
         return environment
     return dataclasses.replace(
@@ -520,10 +531,6 @@ def _environment(config: Config, faults: Faults | None) -> Environment:
     )
 
 
-def _peer_files(config: Config) -> tuple[str, str, str]:
-    return config.peer_ca_file, config.peer_certificate_file, config.peer_key_file
-
-
 async def _sweep_scratch_directories(directory: Path) -> None:
     """Delete the copies of ranges that a killed `boreal backup` or `boreal verify` has left, once a minute."""
     while True:
@@ -532,12 +539,12 @@ async def _sweep_scratch_directories(directory: Path) -> None:
         await asyncio.sleep(60)
 
 
-def _peer_tls(config: Config) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None]:
-    if not config.members or config.peer_tls == "off":
+def _peer_tls(node: NodeSettings) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None]:
+    if not node.members or node.peer_tls == "off":
         return None, None
-    names = names_in(config.peer_certificate_file)
-    if config.name not in names:
+    names = names_in(node.peer_certificate_file)
+    if node.name not in names:
         raise ConfigError(
-            f"peer_certificate_file {config.peer_certificate_file}: the certificate is for {names}, not {config.name}"
+            f"peer_certificate_file {node.peer_certificate_file}: the certificate is for {names}, not {node.name}"
         )
-    return peer_contexts(*_peer_files(config))
+    return peer_contexts(*node.peer_files)

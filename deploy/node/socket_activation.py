@@ -45,8 +45,8 @@ def unix_socket_path(config: Config, port: int) -> Path | None:
     By default the socket is in the data directory, where it gives access to the owner of the data. If that default path
     is too long, only log a warning and return None, so that the node can still start.
     """
-    directory = config.pg_socket_directory
-    path = Path(directory or config.data_directory).absolute() / f".s.PGSQL.{port}"
+    directory = config.ports.pg_socket_directory
+    path = Path(directory or config.node.data_directory).absolute() / f".s.PGSQL.{port}"
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
         return path
     message = f"the path of the Unix socket, {path}, is longer than {SOCKET_PATH_BYTES_MAX} bytes"

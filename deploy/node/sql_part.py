@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from deploy import VERSION
-from deploy.config import Config, ConfigError
+from deploy.config import Config, ConfigError, NodeSettings
 from deploy.data.view_consumer import COLUMNS_NAME
 from deploy.monitoring.status import NodeStatus
 from deploy.node.auth_config import read_mappings, read_rules
@@ -102,16 +102,18 @@ class SqlPart(ABC):
         self.context = context = journal.context
         self.config = context.config
         self.registry = CancelRegistry(
-            backend.node_id if context.config.members else context.hosted_as or backend.node_id
+            backend.node_id if context.config.node.members else context.hosted_as or backend.node_id
         )
         self.listener: Listener | None = None
         self.port = 0
         self._journal = journal
         self._limits = limits
         self._webhooks: WebhookSenders | None = None
-        backend.view.history.assume_locale(_initial_locale(self.config))
+        backend.view.history.assume_locale(_initial_locale(self.config.node))
         workers = self._worker_pool(ids, backend.view)
-        watchdog = Watchdog(workers, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000, context.memory.free_bytes)
+        watchdog = Watchdog(
+            workers, max(self.config.execution.slice_ms_max, SLICE_MS_MIN) / 1000, context.memory.free_bytes
+        )
         self.services = services = self._build_services(backend, workers, watchdog, has_tls)
         journal.oldest_snapshot = services.oldest_snapshot
         self._usage_saver = UsageSaver(services.usage)
@@ -162,20 +164,20 @@ class SqlPart(ABC):
         return ""
 
     def _build_services(self, backend: Backend, workers: WorkerPool, watchdog: Watchdog, has_tls: bool) -> Services:
-        config, directory = self.config, self.context.directory
+        config, node, limits, directory = self.config, self.config.node, self.config.limits, self.context.directory
         overflow = Overflow(
             directory / "transactions",
-            config.transaction_bytes_max,
-            config.transaction_memory_bytes,
+            limits.transaction_bytes_max,
+            limits.transaction_memory_bytes,
             self.context.disk.reserve_bytes * 5 // 4,  # a statement that spills fails before commits do
         )
         temporary_directory = directory / "temporary"
         # Leftovers exist only on file systems without unnamed temporary files.
         shutil.rmtree(temporary_directory, ignore_errors=True)
-        profile = PROFILES[config.profile]
-        if config.commit_failure_share:
-            logger.warning("commit_failure_share is %g: commits will fail on purpose", config.commit_failure_share)
-            defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(config.commit_failure_share)}
+        profile = PROFILES[node.profile]
+        if node.commit_failure_share:
+            logger.warning("commit_failure_share is %g: commits will fail on purpose", node.commit_failure_share)
+            defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(node.commit_failure_share)}
             profile = replace(profile, defaults=defaults)
         column_files, disk = None, self.context.disk
         if backend.stream is not None and backend.remote is None:
@@ -185,34 +187,34 @@ class SqlPart(ABC):
         options = NodeOptions(
             transaction_bytes_max=overflow.memory_bytes_max,
             overflow=overflow,
-            temporary_bytes_max=config.temporary_bytes_max,
-            plan_bytes_max=min(PLAN_BYTES_MAX, config.memory_bytes // PLAN_SHARE),
-            analytics_bytes_max=config.analytics_bytes_max or config.memory_bytes // ANALYTICS_SHARE,
+            temporary_bytes_max=limits.temporary_bytes_max,
+            plan_bytes_max=min(PLAN_BYTES_MAX, limits.memory_bytes // PLAN_SHARE),
+            analytics_bytes_max=limits.analytics_bytes_max or limits.memory_bytes // ANALYTICS_SHARE,
             temporary_directory=temporary_directory,
-            usage_directory=directory / "usage" if config.is_member else None,  # a leased number's are in the journal
+            usage_directory=directory / "usage" if node.is_member else None,  # a leased number's are in the journal
             statistics_directory=directory / "statistics",
             facts={
                 **profile.facts,
-                "boreal.profile": config.profile,
+                "boreal.profile": node.profile,
                 "max_connections": str(self._limits.connection_count_max),
                 "superuser_reserved_connections": str(self._limits.superuser_reserved_count),
-                "authentication_timeout": with_unit(1000 * config.authentication_seconds, "ms"),
-                "max_slot_wal_keep_size": with_unit(config.slot_bytes_max >> 10, "kB"),
+                "authentication_timeout": with_unit(1000 * limits.authentication_seconds, "ms"),
+                "max_slot_wal_keep_size": with_unit(config.retention.slot_bytes_max >> 10, "kB"),
                 "max_replication_slots": str(SLOTS_MAX),
-                "log_lock_waits": "on" if config.log_lock_waits else "off",
-                "hba_file": config.hba_file,
-                "ident_file": config.ident_file,
+                "log_lock_waits": "on" if config.logging.log_lock_waits else "off",
+                "hba_file": config.access.hba_file,
+                "ident_file": config.access.ident_file,
                 "ssl": "on" if has_tls else "off",
-                "ssl_ca_file": config.tls_client_ca_file,
+                "ssl_ca_file": config.access.tls_client_ca_file,
             },
-            cluster=config.cluster,
-            is_alone=not config.members,
+            cluster=node.cluster,
+            is_alone=not node.members,
             profile=profile,
             column_files=column_files,
-            slot_bytes_max=config.slot_bytes_max,
+            slot_bytes_max=config.retention.slot_bytes_max,
             retention_us=self.context.retention_us,
             access_rules=partial(read_rules, config),
-            name_mappings=partial(read_mappings, config),
+            name_mappings=partial(read_mappings, config.access),
         )
         services = Services(backend, options, workers, watchdog)
         self.context.memory.worker_ids = lambda: [worker.process.pid for worker in services.workers.running]
@@ -230,15 +232,15 @@ class SqlPart(ABC):
         if threading.current_thread() is not threading.main_thread():
             return WorkerPool()  # in tests only: signals are delivered only to the main thread
         workers = WorkerPool(
-            config.copies_max if ENABLED.forking else 0,
-            config.copy_bytes_max,
-            always=not config.slice_ms_max,
+            config.limits.copies_max if ENABLED.forking else 0,
+            config.limits.copy_bytes_max,
+            always=not config.execution.slice_ms_max,
             transaction_ids=transaction_ids,
         )
         if workers.enabled:
             large_values.enable_size_checks(
                 CallWorkers(workers, view, self.context.memory.free_bytes),
-                min(large_values.NON_OFFLOADABLE_BYTES_MAX, config.memory_bytes // VALUE_SHARE),
+                min(large_values.NON_OFFLOADABLE_BYTES_MAX, config.limits.memory_bytes // VALUE_SHARE),
             )
         self.context.closing.callback(large_values.disable_size_checks)
         return workers
@@ -264,23 +266,26 @@ class SqlPart(ABC):
             tls=tls,
             registry=self.registry,
             limits=self._limits,
-            busy_poll_seconds=config.busy_poll_us / 1e6,
+            busy_poll_seconds=config.execution.busy_poll_us / 1e6,
             cluster_id=config.cluster_id,
         )
         self.context.closing.push_async_callback(self.listener.drain, 0.0)
         if self.context.hosted_as:
-            self.port = config.pg_port
+            self.port = config.ports.pg_port
         else:
-            with naming("pg_port", config.pg_port):
+            with naming("pg_port", config.ports.pg_port):
                 self.port = await self.listener.start(
-                    config.pg_host, config.pg_port, shared=config.pg_port_shared, passed=passed_socket()
+                    config.ports.pg_host,
+                    config.ports.pg_port,
+                    shared=config.ports.pg_port_shared,
+                    passed=passed_socket(),
                 )
         socket_directory = await self._listen_locally(self.listener)
-        if config.idle_exit_seconds:
+        if config.lifecycle.idle_exit_seconds:
             self.context.spawn(
-                end_when_idle(config.idle_exit_seconds, self.listener, client_count, self.work_due_seconds)
+                end_when_idle(config.lifecycle.idle_exit_seconds, self.listener, client_count, self.work_due_seconds)
             )
-        return socket_directory or config.pg_host
+        return socket_directory or config.ports.pg_host
 
     async def _join_region(self) -> None:
         """Find the region's lock manager, which must be known before the first client writes."""
@@ -340,7 +345,7 @@ class SqlPart(ABC):
         """Keep the planner's table statistics up to date, and delete obsolete files of saved columns."""
         cluster = (
             Cluster(services.backend.journal, services.backend.next_transaction_id, self.leads)
-            if self.config.members
+            if self.config.node.members
             else None
         )
         analyst = AutoAnalyze(services.view, services.statistics, self._journal.lifetime.in_background, cluster)
@@ -361,7 +366,7 @@ class SqlPart(ABC):
         )
         while True:
             self._keep_number()
-            if self.config.members and self.is_in_charge():
+            if self.config.node.members and self.is_in_charge():
                 expiry.poll()
                 services.slots.disown_all(partial(has_left, services.view))
             self._keep_conflicts_since(services.oldest_changing_snapshot())
@@ -396,7 +401,7 @@ class SqlPart(ABC):
         services, lease = self.services, self._job_lease
         if lease is not None and not self.is_in_charge():
             is_left_to_other = lease.refused_at - max(lease.refused_since, idle_since) > 2 * JOB_LEASE_SECONDS
-            is_left_to_leader = self.config.is_member and self._granting_leader() is None
+            is_left_to_leader = self.config.node.is_member and self._granting_leader() is None
             if services.region.coordinator is not None or is_left_to_other or is_left_to_leader:
                 return math.inf
         if any(not job.is_over for job, _ in services.index_builds.jobs()) or has_expired_leases(services.view):
@@ -423,7 +428,7 @@ class SqlPart(ABC):
         """Give open transactions `drain_seconds` to finish, then save and return what the gateway holds."""
         services = self.services
         if self.listener is not None:
-            await self.listener.drain(self.config.drain_seconds)
+            await self.listener.drain(self.config.lifecycle.drain_seconds)
         await self._usage_saver.save()
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
         returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -432,11 +437,11 @@ class SqlPart(ABC):
         services.presence.leave(usage_cleared.set)
         with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
             done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
-            await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX if self.config.is_member else USAGE_SECONDS_MAX)
+            await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX if self.config.node.is_member else USAGE_SECONDS_MAX)
 
 
-def _initial_locale(config: Config) -> Locale:
-    name = config.locale or ("en_US.UTF-8" if config.profile == "postgres" else "C")
+def _initial_locale(node: NodeSettings) -> Locale:
+    name = node.locale or ("en_US.UTF-8" if node.profile == "postgres" else "C")
     if not check_locale_name(name):
         raise ConfigError(f'locale: "{name}" is unknown; use C, C.UTF-8 or a name such as de_DE.UTF-8')
     return initial_locale(name)
@@ -446,20 +451,20 @@ def wire_limits(config: Config) -> WireLimits:
     """Return the connection limits from the settings, lowered to fit the file descriptor limit."""
     limit = descriptor_limit()
     clients = clients_max(limit)
-    if clients <= config.superuser_reserved_connections:
+    if clients <= config.limits.superuser_reserved_connections:
         raise ConfigError(f"this process may open {limit} files (ulimit -n, LimitNOFILE=), too few to serve clients")
-    if clients < config.connections_max:
+    if clients < config.limits.connections_max:
         logger.warning(
             "connections_max is %d instead of %d: this process may open %d files",
             clients,
-            config.connections_max,
+            config.limits.connections_max,
             limit,
         )
-    is_strict = PROFILES[config.profile].is_strict
+    is_strict = PROFILES[config.node.profile].is_strict
     return WireLimits(
         message_bytes_max=MESSAGE_BYTES.maximum if is_strict else WireLimits.message_bytes_max,
-        connection_count_max=min(clients, config.connections_max),
-        superuser_reserved_count=config.superuser_reserved_connections,
-        authentication_seconds_max=config.authentication_seconds,
+        connection_count_max=min(clients, config.limits.connections_max),
+        superuser_reserved_count=config.limits.superuser_reserved_connections,
+        authentication_seconds_max=config.limits.authentication_seconds,
         authenticating_count_max=pending_connections_max(limit),
     )

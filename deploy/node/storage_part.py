@@ -36,8 +36,8 @@ class StoragePart(Client):
             self.client,
             self.view,
             context.directory,
-            StorageNodeRecord(config.name, config.region, self.address.host, self.address.port),
-            StorageLimits(config.cache_bytes, config.range_bytes_max, context.retention_us),
+            StorageNodeRecord(config.node.name, config.node.region, self.address.host, self.address.port),
+            StorageLimits(config.limits.cache_bytes, config.ranges.range_bytes_max, context.retention_us),
             self.needed_us,
         )
         context.closing.push_async_callback(self.storage.stop)
@@ -49,14 +49,14 @@ class StoragePart(Client):
     async def join(self) -> None:
         """Wait up to `join_seconds` for a quorum, and as long again until the replicas have caught up."""
         await super().join()
-        deadline = time.monotonic() + self.config.join_seconds
+        deadline = time.monotonic() + self.config.consensus.join_seconds
         while self.has_joined and self.waiting_for and time.monotonic() < deadline:  # noqa: ASYNC110 - only at the start
             await asyncio.sleep(_POLL_SECONDS)
 
     @property
     def waiting_for(self) -> str:
         """Return what this node lacks to answer the reads that the range map sends to it, or ""."""
-        name, storage, position = self.config.name, self.storage, self.view.frontier.position
+        name, storage, position = self.config.node.name, self.storage, self.view.frontier.position
         if name not in storage.range_map.nodes:
             return "its registration in the range map"
         served = (

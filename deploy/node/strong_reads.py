@@ -26,6 +26,7 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
+from deploy.config import ConsensusSettings
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone
 from journal.environment import WallClock
@@ -49,26 +50,15 @@ class ReplicaReads:
 
     Args:
         reads: The replica's read interface.
-        preference: The `read_path` setting.
-        error_us: Error bound for every member's clock. None means the bound that the environment reports for this host.
         timeout_seconds: Timeout of a read on the clock path. The replica has its own timeout for the other paths.
     """
 
-    def __init__(
-        self,
-        reads: Reads,
-        clock: WallClock,
-        *,
-        preference: Literal["auto", "local", "index", "clock"],
-        error_us: int | None,
-        fast_commit: bool,
-        timeout_seconds: float,
-    ) -> None:
+    def __init__(self, reads: Reads, clock: WallClock, settings: ConsensusSettings, timeout_seconds: float) -> None:
         self._reads = reads
         self._clock = clock
-        self._preference = preference
-        self._error_us = error_us
-        self._fast_commit = fast_commit
+        self._preference = settings.read_path
+        self._error_us = settings.clock_error_us if settings.clock_error_us >= 0 else None
+        self._fast_commit = settings.fast_commit
         self._timeout = timeout_seconds
 
     @property

@@ -18,7 +18,6 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-import msgspec
 import uvloop
 
 from deploy.data_directory import lock, wait_until_free
@@ -58,7 +57,7 @@ def run_cluster(start: Start, channel: Channel) -> NoReturn:
 
 
 async def _run(start: Start, channel: Channel) -> NoReturn:
-    data = Path(start.config.data_directory)
+    data = Path(start.config.node.data_directory)
     try:
         write_wake_time(data.parent, 0.0)
         data.mkdir(exist_ok=True)
@@ -66,7 +65,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         unlock_data(start.config)
         # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
         os.chdir(data)
-        config = msgspec.structs.replace(start.config, pg_socket_directory=f"/proc/{os.getpid()}/cwd")
+        config = start.config.replace(pg_socket_directory=f"/proc/{os.getpid()}/cwd")
         node = Node(config, hosted_as=start.number)
         await node.start()
         tune_garbage_collection()
@@ -76,7 +75,8 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         with lock(data):
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
-        if config.kms_key:  # nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user
+        # Nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user.
+        if config.encryption.kms_key:
             os.chdir("/")
             remove_key(data)
         write_wake_time(data.parent, wake_at)

@@ -151,8 +151,7 @@ class ClusterStore:
     def node_config(self, cluster: Cluster) -> Config:
         """Return the settings of the cluster's process."""
         settings, directory = self._settings, self.directory(cluster.identifier)
-        return msgspec.structs.replace(
-            settings.cluster_config(),
+        return settings.cluster_config().replace(
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),
             cluster_arn=settings.cluster_arn(cluster.account, cluster.identifier),

@@ -41,7 +41,7 @@ def copy(order: CopyOrder) -> None:
     """
     source = Path(order.source_directory)
     target = EncryptingTarget(DirectoryTarget(Path(order.scratch_directory) / "backup"))
-    config = Config(
+    config = Config.of(
         data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes, kms_key=order.kms_key
     )
     unlock_for_command(source)

@@ -155,7 +155,7 @@ def main(service: int) -> None:
             end.setblocking(False)
             channel = Channel(end, PICKLE)
             channel.offer(Forked(os.getpid()))
-            (run_gateway if start.config.fork_gateways else run_cluster)(start, channel)
+            (run_gateway if start.config.lifecycle.fork_gateways else run_cluster)(start, channel)
         except BaseException:
             traceback.print_exc()
         os._exit(1)
@@ -169,7 +169,7 @@ def main(service: int) -> None:
                 if not os.fork():
                     child(start, end)
             except OSError as error:
-                print(f"could not fork a node for {start.config.data_directory}: {error}", file=sys.stderr)
+                print(f"could not fork a node for {start.config.node.data_directory}: {error}", file=sys.stderr)
 
 
 def _preload() -> None:

@@ -24,7 +24,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import msgspec
 import sdnotify
 
 from deploy.admin.api import Control
@@ -68,7 +67,7 @@ def run_gateway_host(config: Config, announce: Callable[[int, int], None]) -> No
     Raises:
         BorealError, OSError: The parent cannot start; for example, its directory or a port is in use.
     """
-    directory, passed = Path(config.data_directory), passed_socket()
+    directory, passed = Path(config.node.data_directory), passed_socket()
     directory.mkdir(0o700, parents=True, exist_ok=True)
     with lock(directory), contextlib.closing(ForkServer()) as forks:
         make_private(directory)
@@ -117,11 +116,11 @@ class _Parent:
                 self._start_accepting(each, is_http=False)
             for each in http_sockets:
                 self._start_accepting(each, is_http=True)
-            if self._passed is None or not config.idle_exit_seconds:
+            if self._passed is None or not config.lifecycle.idle_exit_seconds:
                 pool.wake()  # it shows invalid settings, and does the work that became due while the host was down
             else:
                 pool.on_idle = self._end_if_idle
-                loop.call_later(config.idle_exit_seconds, self._end_if_idle)
+                loop.call_later(config.lifecycle.idle_exit_seconds, self._end_if_idle)
             for work in (keep_watchdog(notifier), self._renew_certificates(), self._announce(announce)):
                 self._closing.callback(loop.create_task(work).cancel)
             notifier.notify("READY=1")
@@ -136,7 +135,7 @@ class _Parent:
             if problem != logged:
                 logger.warning("waiting for the members: %s", logged := problem)
             await asyncio.sleep(FRESH_SECONDS)
-        announce(self._config.pg_port, self._config.http_port)
+        announce(self._config.ports.pg_port, self._config.ports.http_port)
 
     async def _open_ports(self) -> list[socket.socket]:
         """Open all ports and write the control file. Return the sockets of the HTTP port."""
@@ -145,17 +144,19 @@ class _Parent:
         async def opened(setting: str, host: str, port: int) -> list[socket.socket]:
             with naming(setting, port):
                 sockets = await listen(
-                    host, port, backlog=BACKLOG, is_shared=setting == "pg_port" and config.pg_port_shared
+                    host, port, backlog=BACKLOG, is_shared=setting == "pg_port" and config.ports.pg_port_shared
                 )
             return [closing.enter_context(each) for each in sockets]
 
-        self._listening = [self._passed] if self._passed else await opened("pg_port", config.pg_host, config.pg_port)
-        http_sockets = await opened("http_port", config.http_host, config.http_port)
-        if config.monitor_port:
-            sockets = await opened("monitor_port", config.http_host, config.monitor_port)
+        self._listening = (
+            [self._passed] if self._passed else await opened("pg_port", config.ports.pg_host, config.ports.pg_port)
+        )
+        http_sockets = await opened("http_port", config.ports.http_host, config.ports.http_port)
+        if config.lifecycle.monitor_port:
+            sockets = await opened("monitor_port", config.ports.http_host, config.lifecycle.monitor_port)
             closing.callback(asyncio.create_task(self._serve_monitor_port(sockets)).cancel)
         pg_port, http_port = self._listening[0].getsockname()[1], http_sockets[0].getsockname()[1]
-        config = self._config = msgspec.structs.replace(config, pg_port=pg_port, http_port=http_port)
+        config = self._config = config.replace(pg_port=pg_port, http_port=http_port)
         if (path := unix_socket_path(config, pg_port)) is not None:
             with naming("pg_socket_directory", str(path.parent)):
                 path.unlink(missing_ok=True)
@@ -164,11 +165,18 @@ class _Parent:
                 )
             closing.callback(path.unlink, missing_ok=True)
             path.chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
-        url = f"http://{f'[{config.http_host}]' if ':' in config.http_host else config.http_host}:{http_port}"
+        host = config.ports.http_host
+        url = f"http://{f'[{host}]' if ':' in host else host}:{http_port}"
         self._control = Control(
-            None, Path(config.data_directory), config.peer_cluster, None, None, self._position, self._diagnostic_state
+            None,
+            Path(config.node.data_directory),
+            config.node.peer_cluster,
+            None,
+            None,
+            self._position,
+            self._diagnostic_state,
         )
-        self._control.open(url, config.pg_host if path is None else str(path.parent), pg_port)
+        self._control.open(url, config.ports.pg_host if path is None else str(path.parent), pg_port)
         closing.callback(self._control.close)
         return http_sockets
 
@@ -176,10 +184,9 @@ class _Parent:
         """Return the settings of a gateway. It has a directory of its own, and the host's certificates and keys."""
         config = self._config
         certificate, key = self._certificate_files
-        return msgspec.structs.replace(
-            config,
-            data_directory=str(Path(config.data_directory, f"gateway-{number}")),
-            peer_port=config.peer_port and config.peer_port + number - 1,
+        return config.replace(
+            data_directory=str(Path(config.node.data_directory, f"gateway-{number}")),
+            peer_port=config.node.peer_port and config.node.peer_port + number - 1,
             tls_certificate_file=certificate,
             tls_key_file=key,
             access_keys_file=str(config.access_keys_path),

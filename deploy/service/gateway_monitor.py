@@ -40,8 +40,12 @@ class GatewayMonitor(Collector):
         self._config = config
         self._pool = pool
         self._began = began
-        self._admission = Authenticator(access, None, tls_required=config.tls_required, cluster=config.cluster)
-        browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
+        self._admission = Authenticator(
+            access, None, tls_required=config.access.tls_required, cluster=config.node.cluster
+        )
+        browsers = BrowserPolicy(
+            [config.ports.http_host, *config.ports.http_allowed_hosts], config.ports.http_allowed_origins
+        )
         login, routes = (
             Login(self._admission, None, list),
             [web.get("/load", self._load), *AdminHandlers(control).routes],
@@ -92,11 +96,11 @@ class GatewayMonitor(Collector):
             ready=self.is_ready,
             draining=pool.is_closed,
             leader=False,
-            name=config.name,
+            name=config.node.name,
             node_id=reports[0].node_id if reports else 0,
-            region=config.region,
-            roles=config.roles,
-            kind=config.kind,
+            region=config.node.region,
+            roles=config.node.roles,
+            kind=config.node.kind,
             version=VERSION,
             position=min([each.position for each in reports], default=0),
             journal_position=max([each.journal_position for each in reports], default=0),
@@ -109,7 +113,7 @@ class GatewayMonitor(Collector):
             gateway_load=round(pool.load, 2),
             problems=list(dict.fromkeys(problem for each in reports for problem in each.problems)),
         )
-        status.problems += encryption_problems(self._config)
+        status.problems += encryption_problems(self._config.encryption)
         if reports:
             status.member, status.leader_name = reports[0].member, reports[0].leader_name
             status.waiting_for = reports[0].waiting_for

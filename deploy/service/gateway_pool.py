@@ -121,17 +121,17 @@ class GatewayPool:
         waiting_max: int,
     ) -> None:
         self.gateways: list[GatewayHandle] = []
-        self.count_max = config.gateways_max or len(os.sched_getaffinity(0))
+        self.count_max = config.lifecycle.gateways_max or len(os.sched_getaffinity(0))
         self.failures = 0
-        self.probe = MemberProbe(config)
+        self.probe = MemberProbe(config.node)
         self.is_closed = False
         self.on_idle: Callable[[], None] = lambda: None
         self.tls: Callable[[], ServerTls | None] = lambda: None
         self._refusals: set[asyncio.Task[None]] = set()
         self._fork = fork
         self._config_of = config_of
-        self._idle_seconds = config.idle_exit_seconds or math.inf
-        self._silent_seconds_max = SILENT_SECONDS_MAX + config.drain_seconds
+        self._idle_seconds = config.lifecycle.idle_exit_seconds or math.inf
+        self._silent_seconds_max = SILENT_SECONDS_MAX + config.lifecycle.drain_seconds
         self._waiting_max = waiting_max
         self._waiting: deque[_Client] = deque()
         self._loop = asyncio.get_running_loop()

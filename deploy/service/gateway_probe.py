@@ -7,7 +7,7 @@ import math
 import time
 
 from deploy.certificates import peer_contexts
-from deploy.config import Config
+from deploy.config import NodeSettings
 from journal.errors import BorealError
 from journal.remote.channel import Endpoint
 from journal.remote.links import Links
@@ -28,9 +28,9 @@ class MemberProbe:
         problem: The last result of `check`.
     """
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, node: NodeSettings) -> None:
         self.problem = ""
-        self._config = config
+        self._node = node
         self._checked_at = -math.inf
         self._asking = asyncio.Lock()
 
@@ -46,14 +46,13 @@ class MemberProbe:
         return self.problem
 
     async def _ask(self) -> str:
-        config = self._config
-        files = config.peer_ca_file, config.peer_certificate_file, config.peer_key_file
-        tls = (None, None) if config.peer_tls == "off" else peer_contexts(*files)
-        endpoint = Endpoint(real_environment(), config.peer_cluster, config.name, config.region, *tls)
+        node = self._node
+        tls = (None, None) if node.peer_tls == "off" else peer_contexts(*node.peer_files)
+        endpoint = Endpoint(real_environment(), node.peer_cluster, node.name, node.region, *tls)
         lifetime = Lifetime(time.monotonic, lambda error: None)  # `failed` is raised below
         lifetime.begin()
         lifetime.running = True
-        links = Links(endpoint, lifetime, config.peers)
+        links = Links(endpoint, lifetime, node.peers)
         links.start()
         try:
             # Counting polls instead of time keeps a pause of this process from being taken for silence of the members.

@@ -13,7 +13,6 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-import msgspec
 import uvloop
 
 from deploy.data_directory import wait_until_free
@@ -41,12 +40,12 @@ def run_gateway(start: Start, channel: Channel) -> NoReturn:
 
 async def _run(start: Start, channel: Channel) -> NoReturn:
     try:
-        data = Path(start.config.data_directory)
+        data = Path(start.config.node.data_directory)
         data.mkdir(exist_ok=True)
         wait_until_free(data, LOCK_SECONDS_MAX)
         # A socket's path may have 107 bytes, which the directory's own path often exceeds.
         sockets = f"/proc/{os.getpid()}/fd/{os.open(data, os.O_PATH)}"
-        node = Node(msgspec.structs.replace(start.config, pg_socket_directory=sockets), hosted_as=start.number)
+        node = Node(start.config.replace(pg_socket_directory=sockets), hosted_as=start.number)
         due_seconds = await _GatewayProcess(node, channel).run()
     except Exception as error:
         logger.critical("the gateway has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))

@@ -115,9 +115,9 @@ class Lifecycle:
             str(self._store.directory(source.identifier) / DATA_NAME),
             source.timestamp_us,
             str(self._store.directory(cluster.identifier) / SCRATCH_NAME),
-            config.data_directory,
-            config.journal_segment_bytes,
-            config.kms_key,
+            config.node.data_directory,
+            config.segments.journal_segment_bytes,
+            config.encryption.kms_key,
         )
         path = os.pathsep.join(filter(None, [str(_ROOT), os.environ.get("PYTHONPATH")]))
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.

@@ -48,7 +48,7 @@ async def measure() -> dict[str, dict[str, float]]:
     )
     gc.disable()  # A collection runs finalizers.
     with tempfile.TemporaryDirectory() as directory:
-        node = Node(Config(data_directory=f"{directory}/data", pg_port=0, http_port=0), environment)
+        node = Node(Config.of(data_directory=f"{directory}/data", pg_port=0, http_port=0), environment)
         await node.start()
         signal.setitimer(signal.ITIMER_PROF, 0)  # The watchdog's ticks follow real CPU time.
         try:

@@ -80,7 +80,7 @@ async def fill(node: Node, events: int) -> None:
         each for each in view.catalogs.first.objects.values() if isinstance(each, Table) and each.name == "filled"
     )
     key_of = key_encoder(prefix(table.storage, 0), [KeyColumn(_INT8, nullable=False)])
-    provenance = (node.config.node_id, "postgres", "many_events")
+    provenance = (node.config.node.node_id, "postgres", "many_events")
     dependencies = [(table.oid, table.version)]
     chance = Random(replica.frontier.position)
     room = asyncio.Semaphore(UNDECIDED_MAX)

@@ -310,7 +310,7 @@ def test_another_gateway_takes_over_from_one_that_hangs_or_has_no_storage(tmp_pa
 def test_layout_by_region(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path, gateways=1, storage_nodes=2, settings={"range_replicas": "1"})
     configs = [load(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
-    assert [(each.name, each.region[-1], each.kind) for each in configs] == [
+    assert [(each.node.name, each.node.region[-1], each.node.kind) for each in configs] == [
         *(("n1", "1", "member without tables"), ("n2", "2", "member without tables"), ("n3", "3", "witness")),
         *(("g1", "1", "gateway"), ("g2", "2", "gateway")),
         *((f"s{number}", region, "storage node") for number, region in enumerate("1122", 1)),

@@ -17,19 +17,19 @@ def file(tmp_path: Path) -> Path:
 
 def test_defaults_are_those_of_the_architecture() -> None:
     config = load(None, {}, {})
-    assert config.data_directory == "./boreal-data"
-    assert (config.pg_host, config.pg_port) == ("127.0.0.1", 5433)
-    assert (config.http_host, config.http_port) == ("127.0.0.1", 8433)
-    assert config.authentication == "trust-loopback"
-    assert set(config.roles) == {"journal", "storage", "frontend"}
+    assert config.node.data_directory == "./boreal-data"
+    assert (config.ports.pg_host, config.ports.pg_port) == ("127.0.0.1", 5433)
+    assert (config.ports.http_host, config.ports.http_port) == ("127.0.0.1", 8433)
+    assert config.access.authentication == "trust-loopback"
+    assert set(config.node.roles) == {"journal", "storage", "frontend"}
 
 
 def test_later_sources_win(file: Path) -> None:
     file.write_text('pg_port = 1111\nhttp_port = 1112\nlog_level = "error"\nretention_hours = 1\n')
     environment = {"BOREAL_HTTP_PORT": "2222", "BOREAL_LOG_LEVEL": "debug", "PATH": "/bin", "BOREALIS": "x"}
     config = load(file, environment, {"log_level": "warning", "pg_host": None})
-    assert (config.pg_port, config.http_port, config.log_level) == (1111, 2222, "warning")
-    assert (config.retention_hours, config.pg_host) == (1.0, "127.0.0.1")
+    assert (config.ports.pg_port, config.ports.http_port, config.logging.log_level) == (1111, 2222, "warning")
+    assert (config.retention.retention_hours, config.ports.pg_host) == (1.0, "127.0.0.1")
 
 
 def test_environment_values_are_text() -> None:
@@ -40,8 +40,12 @@ def test_environment_values_are_text() -> None:
         "BOREAL_PG_SOCKET_DIRECTORY": "/tmp",
     }
     config = load(None, environment, {})
-    assert config.roles == ("journal", "storage", "frontend")
-    assert (config.retention_hours, config.cache_bytes, config.pg_socket_directory) == (0.5, 1 << 20, "/tmp")
+    assert config.node.roles == ("journal", "storage", "frontend")
+    assert (config.retention.retention_hours, config.limits.cache_bytes, config.ports.pg_socket_directory) == (
+        0.5,
+        1 << 20,
+        "/tmp",
+    )
 
 
 WRONG_VALUES = {
@@ -142,7 +146,7 @@ WRONG_VALUES = {
 
 
 def test_every_setting_has_a_wrong_value() -> None:
-    assert set(WRONG_VALUES) == set(Config.__struct_fields__)
+    assert set(WRONG_VALUES) == set(Config().by_name())
 
 
 @pytest.mark.parametrize("key", WRONG_VALUES)
@@ -197,7 +201,7 @@ def test_settings_that_go_together() -> None:
     for hours in (24, 0):
         with pytest.raises(ConfigError, match=f"journal_retention_hours 12 is less than retention_hours {hours}"):
             load(None, {}, {"journal_retention_hours": 12, "retention_hours": hours})
-    assert load(None, {}, {"journal_retention_hours": 24}).journal_retention_hours == 24
+    assert load(None, {}, {"journal_retention_hours": 24}).retention.journal_retention_hours == 24
 
 
 # ── Cluster members ──
@@ -209,22 +213,22 @@ MEMBER = {"BOREAL_MEMBERS": THREE, "BOREAL_NODE_NAME": "b", "BOREAL_NODE_ID": "2
 
 def test_a_member_of_three() -> None:
     config = load(None, MEMBER, {})
-    assert [(each.name, each.host, each.port, each.witness) for each in config.members] == [
+    assert [(each.name, each.host, each.port, each.witness) for each in config.node.members] == [
         ("a", "10.0.0.1", 7433, False),
         ("b", "10.0.0.2", 7433, False),
         ("w", "fd00::3", 7433, True),
     ]
-    assert config.peer_address == ("10.0.0.2", 7433)
-    assert [peer.name for peer in config.peers] == ["a", "w"]
-    assert not config.joins
-    assert not config.is_witness
+    assert config.node.peer_address == ("10.0.0.2", 7433)
+    assert [peer.name for peer in config.node.peers] == ["a", "w"]
+    assert not config.node.joins
+    assert not config.node.is_witness
 
 
 def test_members_in_a_file(file: Path) -> None:
     member = '[[members]]\nname = "a"\nhost = "127.0.0.1"\nport = 7433\n'
     file.write_text(f'node_name = "a"\npeer_tls = "off"\npeer_host = "127.0.0.1"\npeer_port = 1\n{member}')
     config = load(file, {}, {})
-    assert config.peer_address == ("127.0.0.1", 1)
+    assert config.node.peer_address == ("127.0.0.1", 1)
     file.write_text(f'node_name = "a"\n{member}witnes = true\n')
     with pytest.raises(ConfigError, match=r"boreal\.toml.*witnes"):
         load(file, {}, {})
@@ -235,9 +239,9 @@ def test_a_node_that_joins() -> None:
     with pytest.raises(ConfigError, match="peer_port"):
         load(None, joining, {})
     config = load(None, {**joining, "BOREAL_PEER_HOST": "10.0.0.4", "BOREAL_PEER_PORT": "7433"}, {})
-    assert config.joins
-    assert config.peer_address == ("10.0.0.4", 7433)
-    assert len(config.peers) == 3
+    assert config.node.joins
+    assert config.node.peer_address == ("10.0.0.4", 7433)
+    assert len(config.node.peers) == 3
 
 
 @pytest.mark.parametrize(
@@ -295,4 +299,4 @@ def test_values_that_would_crash_a_single_node(key: str, value: str) -> None:
 
 
 def test_a_removed_optimization_can_still_be_turned_off() -> None:
-    assert load(None, {"BOREAL_OPTIMIZATIONS_OFF": "row_pages"}, {}).optimizations_off == ("row_pages",)
+    assert load(None, {"BOREAL_OPTIMIZATIONS_OFF": "row_pages"}, {}).execution.optimizations_off == ("row_pages",)

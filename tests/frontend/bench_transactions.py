@@ -221,7 +221,7 @@ async def main() -> None:
     parser.add_argument("--profile", action="store_true")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
-        node = Node(Config(data_directory=str(Path(directory) / "data"), pg_port=0, http_port=0))
+        node = Node(Config.of(data_directory=str(Path(directory) / "data"), pg_port=0, http_port=0))
         await node.start()
         tune_garbage_collection()
         bench = Bench(node, arguments.scale, arguments.clients)

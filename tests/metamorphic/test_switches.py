@@ -209,7 +209,7 @@ class TracedNode:
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
-        self.node = Node(Config(data_directory=directory, pg_port=port, http_port=0))
+        self.node = Node(Config.of(data_directory=directory, pg_port=port, http_port=0))
         asyncio.run_coroutine_threadsafe(self.node.start(), self.loop).result()
         self.connection = psycopg.connect(f"host=127.0.0.1 port={port} user=postgres", autocommit=True)
         self.connection.execute(TABLES)

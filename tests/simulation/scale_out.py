@@ -262,7 +262,7 @@ class ScaleOut:
         path = self.disks.path(node.name, node.incarnation)
         path.mkdir(exist_ok=True)
         is_member = node in self.cluster.nodes
-        config = Config(
+        config = Config.of(
             data_directory=str(path),
             node_id=node.number,
             node_name=node.name,
@@ -309,7 +309,7 @@ class ScaleOut:
         if replica is None:
             return
         member.replica, member.lifetime = replica, replica.lifetime
-        following = ViewConsumer(context.directory, context.config.cache_bytes, has_tables=False)
+        following = ViewConsumer(context.directory, context.config.limits.cache_bytes, has_tables=False)
         await following.follow(replica, is_member=True)
         view = member.view = following.view
         view.observers += (lambda events: self._follow_map(view),)

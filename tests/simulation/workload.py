@@ -23,6 +23,7 @@ import asyncio
 from collections.abc import Callable
 from random import Random
 
+from deploy.config import ConsensusSettings
 from deploy.node.strong_reads import ReplicaReads
 from frontend.errors import SqlError
 from journal.errors import NodeFatal
@@ -85,9 +86,9 @@ class Client:
         self._reads = ReplicaReads(
             self._replica.reads,
             node.clock,
-            preference=self._chance.choice(("auto", "index", "clock")),
-            error_us=None,
-            fast_commit=self._cluster.shape.fast_commit,
+            ConsensusSettings(
+                read_path=self._chance.choice(("auto", "index", "clock")), fast_commit=self._cluster.shape.fast_commit
+            ),
             timeout_seconds=1.0,
         )
 

@@ -111,7 +111,7 @@ def restored(
 ) -> Restored:
     """Restore into `directory`, and verify the restored tables against a replay of the restored journal."""
     target = opened(target) if isinstance(target, Path) else target
-    found = restore(target, Config(data_directory=str(directory)), point, is_recent=is_recent, progress=silent)
+    found = restore(target, Config.of(data_directory=str(directory)), point, is_recent=is_recent, progress=silent)
     report = verify_directory(directory)
     assert report.ok
     assert (report.events, report.frontier, report.begins) == (found.position, found.position, found.first)

@@ -79,7 +79,7 @@ def insert(connection: Connection, numbers: range) -> None:
 
 def restored(target: EncryptingTarget, directory: Path, position: int) -> Server:
     server = Server(directory)
-    settings = config.Config(data_directory=str(server.data))
+    settings = config.Config.of(data_directory=str(server.data))
     restore(target, settings, RestorePoint(position=position), is_recent=False, progress=lambda *_: None)
     return server
 

@@ -15,7 +15,7 @@ import sys
 import psycopg.errors
 
 from deploy.cli import main, reference
-from deploy.config import Config
+from deploy.config import SECTIONS, Config
 from deploy.monitoring.metrics import METRICS
 from deploy.node import exit_status
 from frontend.settings.settings import EFFECTIVE, HARMLESS
@@ -40,8 +40,8 @@ def test_pages_are_current() -> None:
 
 def test_every_setting() -> None:
     page = committed("settings.md")
-    assert set(reference.setting_meanings()) == set(Config.__struct_fields__)
-    for name in (*Config.__struct_fields__, *(each.name for each in (*EFFECTIVE, *HARMLESS))):
+    assert all(set(reference.setting_meanings(each)) == set(each.__struct_fields__) for each in SECTIONS)
+    for name in (*Config().by_name(), *(each.name for each in (*EFFECTIVE, *HARMLESS))):
         assert f"| `{name}` |" in page
     assert all(each.effect for each in (*EFFECTIVE, *HARMLESS))
 

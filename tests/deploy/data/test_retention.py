@@ -85,7 +85,7 @@ def running(directory: Path, *, crash: bool = False, **settings: float) -> Itera
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
-    config = Config(
+    config = Config.of(
         data_directory=str(directory),
         pg_port=0,
         http_port=0,

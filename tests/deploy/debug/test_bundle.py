@@ -100,7 +100,7 @@ def test_bundle_contains_no_user_data(tmp_path: Path) -> None:
 
 
 def parts(server: Server, log: Path | None = None) -> dict[str, CollectedPart]:
-    subject = Subject(Config(data_directory=str(server.data)), "none.service", log, 100)
+    subject = Subject(Config.of(data_directory=str(server.data)), "none.service", log, 100)
     return {part.name: part for part in take(subject, seconds_max=3)}
 
 
@@ -227,7 +227,7 @@ status=9/KILL","SYSLOG_IDENTIFIER":"systemd","PRIORITY":"5","__REALTIME_TIMESTAM
 
 def test_log_is_read_from_journald(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("deploy.debug.collectors._run", lambda *command: JOURNAL)
-    text = log(Subject(Config(data_directory=str(tmp_path)), "boreal.service", None, 100))
+    text = log(Subject(Config.of(data_directory=str(tmp_path)), "boreal.service", None, 100))
     assert text.splitlines() == [
         "2026-12-20 17:17:44 <6> systemd: Starting boreal.service - Boreal SQL database node...",
         "2026-12-20 17:17:45 <4> boreal.audit: refused: role app, statement (15 characters)",

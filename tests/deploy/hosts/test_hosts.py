@@ -85,13 +85,13 @@ def shop(file: Path) -> Inventory:
 
 def test_configurations_agree(shop: Inventory) -> None:
     nodes = [shop.node(name) for name in shop.hosts]
-    assert [node.node_id for node in nodes] == [1, 2, 3]
-    assert len({node.members for node in nodes}) == 1
-    assert [node.peer_address for node in nodes] == [("10.0.1.1", 7433), ("db2.example", 7433), ("10.0.3.1", 7433)]
-    assert [node.is_witness for node in nodes] == [False, False, True]
-    assert [node.pg_port for node in nodes] == [5433, 5432, 5433]
-    assert {node.retention_hours for node in nodes} == {48}
-    assert {node.authentication for node in nodes} == {"scram"}
+    assert [node.node.node_id for node in nodes] == [1, 2, 3]
+    assert len({node.node.members for node in nodes}) == 1
+    assert [node.node.peer_address for node in nodes] == [("10.0.1.1", 7433), ("db2.example", 7433), ("10.0.3.1", 7433)]
+    assert [node.node.is_witness for node in nodes] == [False, False, True]
+    assert [node.ports.pg_port for node in nodes] == [5433, 5432, 5433]
+    assert {node.retention.retention_hours for node in nodes} == {48}
+    assert {node.access.authentication for node in nodes} == {"scram"}
 
 
 @pytest.mark.parametrize(
@@ -199,11 +199,11 @@ def test_gateways(file: Path) -> None:
     """Gateways do not vote, and adding one does not change the id of any other node."""
     file.write_text(SHOP + GATEWAY)
     shop = read(file)
-    assert [shop.node(name).node_id for name in shop.hosts] == [1, 2, 3, 1023, 4, 1022]
+    assert [shop.node(name).node.node_id for name in shop.hosts] == [1, 2, 3, 1023, 4, 1022]
     node = shop.node("g1")
-    assert [member.name for member in node.members] == ["n1", "n2", "n3", "n4"]
-    assert (node.own_member, node.joins, node.peer_address) == (None, True, ("10.0.1.9", 7433))
-    assert (set(node.roles), node.idle_exit_seconds, shop.node("g2").idle_exit_seconds) == (
+    assert [member.name for member in node.node.members] == ["n1", "n2", "n3", "n4"]
+    assert (node.node.own_member, node.node.joins, node.node.peer_address) == (None, True, ("10.0.1.9", 7433))
+    assert (set(node.node.roles), node.lifecycle.idle_exit_seconds, shop.node("g2").idle_exit_seconds) == (
         {"storage", "frontend"},
         300,
         0,
@@ -249,7 +249,7 @@ def test_authentication_files_are_validated_and_deployed(file: Path) -> None:
     shop = read(file)
     texts = shop.files("n1", directory)
     assert texts[ACCESS_FILES["hba_file"]] == RULES
-    assert shop.node("n1").hba_file == ACCESS_FILES["hba_file"]
+    assert shop.node("n1").access.hba_file == ACCESS_FILES["hba_file"]
     assert list(shop.files("n3", directory)) == [CONFIGURATION]  # a witness accepts no clients
     runs = msgspec.structs.replace(BARE, is_active=True, has_data=True, release="r", releases=["r"], files=texts)
     assert plan.make("n1", runs, "r", texts, {}).is_empty

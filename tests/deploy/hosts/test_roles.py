@@ -73,15 +73,18 @@ def overview(*ranges: str, size_bytes: int = 0) -> Overview:
 def test_configurations(tmp_path: Path) -> None:
     shop = inventory(tmp_path, SEPARATE)
     nodes = [shop.node(name) for name in shop.hosts]
-    assert [node.kind for node in nodes] == [
+    assert [node.node.kind for node in nodes] == [
         *["member without tables"] * 2,
         "witness",
         "gateway",
         *["storage node"] * 2,
     ]
-    assert {tuple(member.name for member in node.members) for node in nodes} == {("n1", "n2", "n3")}
-    assert shop.node("s1").peer_address == ("s1.example", 7433)
-    assert [(node.fork_gateways, node.idle_exit_seconds) for node in nodes[3:5]] == [(True, 300), (False, 0)]
+    assert {tuple(member.name for member in node.node.members) for node in nodes} == {("n1", "n2", "n3")}
+    assert shop.node("s1").node.peer_address == ("s1.example", 7433)
+    assert [(node.lifecycle.fork_gateways, node.lifecycle.idle_exit_seconds) for node in nodes[3:5]] == [
+        (True, 300),
+        (False, 0),
+    ]
     assert [name for name in shop.hosts if SOCKET_UNIT in shop.files(name, tmp_path)] == ["g1"]
 
 

@@ -109,7 +109,7 @@ def test_certificate_expiry_times(tmp_path: Path) -> None:
     make_authority(tmp_path)
     make_node("n1", ["127.0.0.1"], tmp_path, tmp_path, days=10)
     file = str(tmp_path / "n1.pem")
-    ends = certificate_expiry_times(Config(tls_certificate_file=file, tls_client_ca_file=str(tmp_path / "none")))
+    ends = certificate_expiry_times(Config.of(tls_certificate_file=file, tls_client_ca_file=str(tmp_path / "none")))
     assert ends == {"tls_certificate_file": pytest.approx(time.time() + 10 * DAY, abs=DAY / 2)}
 
 

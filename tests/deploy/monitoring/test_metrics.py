@@ -48,7 +48,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
     thread.start()
 
     async def make() -> Node:
-        node = Node(Config(data_directory=str(tmp_path), pg_port=0, http_port=0))
+        node = Node(Config.of(data_directory=str(tmp_path), pg_port=0, http_port=0))
         await node.start()
         return node
 
@@ -172,7 +172,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
         disk=SimpleNamespace(total_bytes=100, free_bytes=20, room_bytes=-5, seconds_until_full=None),
         is_ready=True,
-        config=Config(members=(MemberSetting("n1", "127.0.0.1", 1), MemberSetting("n2", "127.0.0.1", 2))),
+        config=Config.of(members=(MemberSetting("n1", "127.0.0.1", 1), MemberSetting("n2", "127.0.0.1", 2))),
         replica=SimpleNamespace(
             report=lambda: REPORT,
             driver=SimpleNamespace(disk_seconds=0.001, synchronizations=Histogram()),

@@ -19,7 +19,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.config import Config, ConfigError
+from deploy.config import ConfigError, LimitSettings
 from deploy.node.memory import MEMORY_BYTES_MIN, SHARES, with_memory_shares
 from frontend.services.committer import Committer
 from frontend.services.plans.plan_cache import BoundedCache
@@ -33,14 +33,14 @@ MIB = 1 << 20
 
 
 def test_defaults_shrink_with_the_limit_and_other_values_stay() -> None:
-    roomy = with_memory_shares(Config(memory_bytes=2048 * MIB))
-    assert all(getattr(roomy, name) == getattr(Config(), name) for name in SHARES)
-    small = with_memory_shares(Config(memory_bytes=512 * MIB, copy_bytes_max=400 * MIB))
+    roomy = with_memory_shares(LimitSettings(memory_bytes=2048 * MIB))
+    assert all(getattr(roomy, name) == getattr(LimitSettings(), name) for name in SHARES)
+    small = with_memory_shares(LimitSettings(memory_bytes=512 * MIB, copy_bytes_max=400 * MIB))
     assert [getattr(small, name) // MIB for name in SHARES] == [64, 16, 128, 400]
     with pytest.raises(ConfigError, match="cache_bytes"):
-        with_memory_shares(Config(memory_bytes=512 * MIB, cache_bytes=600 * MIB))
+        with_memory_shares(LimitSettings(memory_bytes=512 * MIB, cache_bytes=600 * MIB))
     with pytest.raises(ConfigError, match="at least"):
-        with_memory_shares(Config(memory_bytes=512))
+        with_memory_shares(LimitSettings(memory_bytes=512))
 
 
 def test_the_lowest_control_group_limit_counts(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from deploy.config import Config
 from deploy.node.strong_reads import ERROR_US_MAX, ReplicaReads
 from frontend.errors import SqlError
 from journal.event import Outcome, Verdict
@@ -58,9 +59,9 @@ def reads(
     return ReplicaReads(
         replica,  # type: ignore[arg-type]
         FixedClock(),
-        preference=preference,  # type: ignore[arg-type]
-        error_us=error_us,
-        fast_commit=fast,
+        Config.of(
+            read_path=preference, clock_error_us=-1 if error_us is None else error_us, fast_commit=fast
+        ).consensus,
         timeout_seconds=1.0,
     )
 

@@ -52,7 +52,7 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
     store, old = ClusterStore(ServiceSettings(data_directory=str(tmp_path / "service"))), {"identifier": "o" * 26}
     month_old = Cluster(**old, account="0" * 12, recovery_days=3, recoverable_since=time.time() - 30 * 86_400)
     asyncio.run(store.save(month_old))
-    assert store.node_config(month_old).journal_retention_hours == 72
+    assert store.node_config(month_old).retention.journal_retention_hours == 72
     with Service(tmp_path) as service:
         dsql = service.client()
         original = dsql.create_cluster(recoveryPeriodInDays=7, deletionProtectionEnabled=False)

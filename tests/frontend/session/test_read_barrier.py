@@ -94,7 +94,7 @@ class Client:
 
 def run(directory: Path, work: Callable[[Client], Awaitable[None]]) -> None:
     async def main() -> None:
-        node = Node(Config(data_directory=str(directory / "data"), pg_port=0, http_port=0))
+        node = Node(Config.of(data_directory=str(directory / "data"), pg_port=0, http_port=0))
         await node.start()
         client = Client(node)
         # The count includes the ReadyForQuery that ends connection startup.
