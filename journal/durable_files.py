@@ -28,8 +28,13 @@ def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
     except BaseException:
         os.unlink(temporary)
         raise
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    fsync_directory(path.parent)
+
+
+def fsync_directory(path: Path | str) -> None:
+    """Make the directory's entries durable with fsync."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        system.fsync(directory)
+        system.fsync(descriptor)
     finally:
-        os.close(directory)
+        os.close(descriptor)

@@ -28,6 +28,7 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import Sequence
+from operator import attrgetter
 
 import msgspec
 
@@ -323,6 +324,7 @@ _fragment_decoder = msgspec.msgpack.Decoder(Fragment)
 _event_decoder = msgspec.msgpack.Decoder(Event)
 _writes_decoder = msgspec.msgpack.Decoder(list[Write])
 _sha256 = hashlib.sha256
+_fields_before_writes = attrgetter(*Event.__struct_fields__[: Event.__struct_fields__.index("writes")])
 
 
 def encode_proposal(proposal: Proposal) -> bytes:
@@ -412,23 +414,9 @@ def decode_writes(packed: bytes) -> list[Write]:
         raise CorruptData(f"packed writes of {len(packed)} bytes could not be decoded: {error}") from error
 
 
-def encode_event_body(
-    position: int,
-    commit_ts: int,
-    txid: int,
-    provenance: Provenance,
-    catalog_changes: list[int],
-    locks: list[Lock],
-    writes: list[Write] | msgspec.Raw,
-    part: int = 0,
-    more: bool = False,
-    relations: list[Lock] | None = None,
-    bulk: bool = False,
-) -> bytes:
-    """Return the canonical encoding of an event, which the hash chain covers. `writes` may already be packed."""
-    return _encode(
-        (position, commit_ts, txid, provenance, catalog_changes, locks, part, more, relations or [], bulk, writes)
-    )
+def encode_event_body(event: Event, writes: list[Write] | msgspec.Raw) -> bytes:
+    """Return the canonical encoding of an event, which the hash chain covers, given its writes or their encoding."""
+    return _encode((*_fields_before_writes(event), writes))
 
 
 def chain_hash(previous_hash: bytes, body: bytes) -> bytes:

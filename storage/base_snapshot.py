@@ -17,7 +17,6 @@ tables it has only the system keys.
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 import time
 from collections.abc import Iterable, Iterator
@@ -26,6 +25,7 @@ from pathlib import Path
 from rocksdict import Checkpoint
 
 from journal import system
+from journal.durable_files import fsync_directory
 from journal.errors import NodeFatal
 from journal.event import Event
 from storage.comparison import contents
@@ -172,12 +172,3 @@ def copy_durably(source: Path, target: Path) -> None:
         with (target / file.name).open("rb") as copied:
             system.fsync(copied.fileno())
     fsync_directory(target)
-
-
-def fsync_directory(path: Path) -> None:
-    """Make the directory's entries durable with fsync."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        system.fsync(descriptor)
-    finally:
-        os.close(descriptor)

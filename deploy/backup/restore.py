@@ -42,6 +42,7 @@ from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
 from deploy.data_directory import ASIDE_NAME, LOCK_NAME, RESTORING_NAME, lock, make_private
 from deploy.keys.directory import unlock
 from journal.configuration import Peer
+from journal.durable_files import fsync_directory
 from journal.errors import CorruptData
 from journal.event import Event, decode_event_head
 from journal.log.event_log import EventLog
@@ -50,7 +51,7 @@ from journal.log.event_segments import SegmentHeader, begin_log
 from journal.log.segment import Record
 from journal.runtime.host import SystemDisk
 from journal.runtime.restore_bootstrap import FIRST_INDEX, begin_cluster
-from storage.base_snapshot import copy_durably, fsync_directory
+from storage.base_snapshot import copy_durably
 from storage.comparison import batches
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS
 from storage.ranges.replica_files import RANGES_NAME

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from journal import system
+from journal.durable_files import fsync_directory
 from journal.errors import BorealError
-from storage.base_snapshot import fsync_directory
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore

@@ -24,13 +24,14 @@ from contextlib import closing
 from pathlib import Path
 
 from deploy.data.erasure import ERASED_NAME
+from journal.durable_files import fsync_directory
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
-from storage.base_snapshot import fsync_directory, open_base, restore
+from storage.base_snapshot import open_base, restore
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView
 from storage.ranges.range_map import RangeMap

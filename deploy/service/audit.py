@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from storage.base_snapshot import fsync_directory
+from journal.durable_files import fsync_directory
 
 logger = logging.getLogger(__name__)
 

@@ -26,7 +26,7 @@ import msgspec
 
 from deploy.config import Config
 from deploy.service.settings import ServiceSettings
-from storage.base_snapshot import fsync_directory
+from journal.durable_files import fsync_directory
 
 logger = logging.getLogger(__name__)
 

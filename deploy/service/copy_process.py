@@ -27,8 +27,8 @@ from deploy.config import Config
 from deploy.keys.directory import unlock_for_command
 from deploy.keys.fscrypt import read_wrapped_key, remove_key
 from deploy.service.clusters import CopyOrder, Failure
+from journal.durable_files import fsync_directory
 from journal.errors import BorealError
-from storage.base_snapshot import fsync_directory
 
 
 def copy(order: CopyOrder) -> None:

@@ -18,13 +18,18 @@ from __future__ import annotations
 
 import enum
 import hashlib
-import zlib
 from collections.abc import Generator
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 import msgspec
 
+from journal.disk_files import (
+    decode_checked,
+    encode_checked,
+    read_file,
+    write_file,
+)
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, RestartWanted
 from journal.log.event_segments import SegmentHeader
@@ -32,7 +37,6 @@ from journal.log.event_segments import SegmentHeader
 CHUNK_BYTES = 128 << 10
 RECEIVED_NAME = "received"
 RECEIVED_FILES_NAME = "base.received"
-_CHECKSUM_BYTES = 4
 _SYNC_BYTES = 4 << 20  # one fsync for a whole large file would block the event loop for too long
 
 
@@ -153,17 +157,7 @@ class BaseWriter:
 
 def write_received(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
     """Durably write the marker that makes the next start install the base snapshot. Raises OSError."""
-    data = msgspec.msgpack.encode(beginning)
-    path = f"{directory}/{RECEIVED_NAME}"
-    file = disk.open(f"{path}.tmp", create=True)
-    try:
-        file.truncate(0)
-        file.write(zlib.crc32(data).to_bytes(_CHECKSUM_BYTES, "little") + data, 0)
-        file.fsync()
-    finally:
-        file.close()
-    disk.rename(f"{path}.tmp", path)
-    disk.fsync_directory(directory)
+    write_file(disk, f"{directory}/{RECEIVED_NAME}", encode_checked(beginning))
 
 
 def read_received(disk: Disk, directory: str) -> SegmentHeader | None:
@@ -171,12 +165,4 @@ def read_received(disk: Disk, directory: str) -> SegmentHeader | None:
     path = f"{directory}/{RECEIVED_NAME}"
     if RECEIVED_NAME not in disk.names(directory):
         return None
-    file = disk.open(path)
-    try:
-        content = file.read(file.size(), 0)
-    finally:
-        file.close()
-    data = content[_CHECKSUM_BYTES:]
-    if content[:_CHECKSUM_BYTES] != zlib.crc32(data).to_bytes(_CHECKSUM_BYTES, "little"):
-        raise CorruptData(f"{path} at offset 0: checksum mismatch")
-    return msgspec.msgpack.decode(data, type=SegmentHeader)
+    return decode_checked(path, read_file(disk, path), SegmentHeader)

@@ -39,6 +39,11 @@ from contextlib import aclosing
 from typing import Protocol
 
 from journal.configuration import Peer
+from journal.disk_files import (
+    fatal_io,
+    read_file,
+    write_file,
+)
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
@@ -67,11 +72,7 @@ def read_mark(disk: Disk, directory: str) -> CatchUpMarker:
     """Read the catch-up marker, or return `CatchUpMarker.NONE` if no catch-up was in progress. Raises CorruptData."""
     if _MARK not in disk.names(directory):
         return CatchUpMarker.NONE
-    file = disk.open(f"{directory}/{_MARK}")
-    try:
-        content = file.read(file.size(), 0)
-    finally:
-        file.close()
+    content = read_file(disk, f"{directory}/{_MARK}")
     try:
         return CatchUpMarker(content or b"nothing")
     except ValueError as error:
@@ -80,27 +81,15 @@ def read_mark(disk: Disk, directory: str) -> CatchUpMarker:
 
 def write_mark(disk: Disk, directory: str, mark: CatchUpMarker) -> None:
     """Write the catch-up marker atomically and durably. Raises NodeFatal."""
-    try:
-        file = disk.open(f"{directory}/{_MARK}.tmp", create=True)
-        try:
-            file.truncate(0)
-            file.write(mark.value, 0)
-            file.fsync()
-        finally:
-            file.close()
-        disk.rename(f"{directory}/{_MARK}.tmp", f"{directory}/{_MARK}")
-        disk.fsync_directory(directory)
-    except OSError as error:
-        raise NodeFatal(f"cannot write {directory}/{_MARK}: {error}") from error
+    with fatal_io(f"cannot write {directory}/{_MARK}"):
+        write_file(disk, f"{directory}/{_MARK}", mark.value)
 
 
 def remove_mark(disk: Disk, directory: str) -> None:
     """Remove the catch-up marker durably. Raises NodeFatal."""
-    try:
+    with fatal_io(f"cannot remove {directory}/{_MARK}"):
         disk.remove(f"{directory}/{_MARK}")
         disk.fsync_directory(directory)
-    except OSError as error:
-        raise NodeFatal(f"cannot remove {directory}/{_MARK}: {error}") from error
 
 
 class LaggingMember(Protocol):

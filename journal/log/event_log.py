@@ -32,7 +32,6 @@ per MiB for large ones.
 from __future__ import annotations
 
 import contextlib
-import errno
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -41,7 +40,11 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from journal.environment import Disk, DiskFile
+from journal.disk_files import (
+    DISK_FULL,
+    fatal_io,
+)
+from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 from journal.event import (
     GENESIS_HASH,
@@ -82,11 +85,12 @@ from journal.log.segment import (
     OVERHEAD_BYTES,
     READ_BYTES_DEFAULT,
     Record,
+    clean_tail,
     create_segment,
     encode_record,
-    is_zero,
     preallocated_bytes,
     scan,
+    segment_sequences,
 )
 from journal.log.sparse_index import STEP_BYTES, ScanStart, SparseIndex
 from journal.log.timelines import Timelines, load_timelines, save_timelines
@@ -255,19 +259,7 @@ class EventLog:
         previous = self.hash
         pieces: list[bytes] = []
         for event in events:
-            body = encode_event_body(
-                event.position,
-                event.commit_ts,
-                event.txid,
-                event.provenance,
-                event.catalog_changes,
-                event.locks,
-                event.writes,
-                event.part,
-                event.more,
-                event.relations,
-                event.bulk,
-            )
+            body = encode_event_body(event, event.writes)
             event.previous_hash = previous
             event.hash = previous = chain_hash(previous, body)
             pieces += (len(body).to_bytes(4, "little"), previous, body)
@@ -297,31 +289,20 @@ class EventLog:
     def _append_part(self, raft_index: int, event: Event, packed: bytes) -> None:
         if event.position != self.position + 1 or event.part != self._open_part:
             raise NodeFatal(f"event log: part {event.part} of position {event.position} is out of sequence")
-        body = encode_event_body(
-            event.position,
-            event.commit_ts,
-            event.txid,
-            event.provenance,
-            event.catalog_changes,
-            event.locks,
-            msgspec.Raw(packed),
-            event.part,
-            event.more,
-            event.relations,
-            event.bulk,
-        )
+        body = encode_event_body(event, msgspec.Raw(packed))
         event.previous_hash = self._part_hash
         event.hash = chain_hash(self._part_hash, body)
         payload = b"".join((len(body).to_bytes(4, "little"), event.hash, body))
         kind = KIND_CHUNK if ends_with_chunk(packed) else KIND_PART if event.more else KIND_LAST_PART
         self._write(kind, raft_index, event.position, event.commit_ts, payload)
-        self._part_hash = event.hash
-        self._open_part += 1
-        if not event.more:
-            self._open_part = 0
-            self.hash = event.hash
-            self.position = event.position
-            self.commit_ts = event.commit_ts
+        self._advance(raft_index, event)
+
+    def _advance(self, raft_index: int, last: Event) -> None:
+        """Move the end of the log past a part or a received record that has been written, and ends with `last`."""
+        self._part_hash = last.hash
+        self._open_part = last.part + 1 if last.more else 0
+        if not last.more:
+            self.position, self.commit_ts, self.hash = last.position, last.commit_ts, last.hash
             self.raft_index = raft_index
             self._complete_lsn = self._lsn
             if self.on_append is not None:
@@ -341,15 +322,14 @@ class EventLog:
                 return False
             self._write_next()
             return True
-        while self._behind:
-            self._write_next()
+        self.write_behind()
         self._reserved = size
         if self._has_room():
             return True
         try:
             self._roll(size)
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno in DISK_FULL:
                 return False
             raise NodeFatal(f"event log: cannot create a segment in {self._directory}: {error}") from error
         return True
@@ -367,7 +347,7 @@ class EventLog:
         except OSError as error:
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(self._spare)
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno in DISK_FULL:
                 return False
             raise NodeFatal(f"event log: cannot create {self._spare}: {error}") from error
         self._has_spare = True
@@ -391,10 +371,8 @@ class EventLog:
         raft_index = self.raft_index
         active = self._segments[-1]
         self._dirty = False
-        try:
+        with fatal_io(f"event log: cannot fsync {active.path}"):
             self._files.open(active).fsync()
-        except OSError as error:
-            raise NodeFatal(f"event log: cannot fsync {active.path}: {error}") from error
         return raft_index
 
     def close(self) -> None:
@@ -475,17 +453,10 @@ class EventLog:
         Raises:
             IndexError: The position is not retained.
         """
-        self.write_behind()
-        if position < self.first_position:
-            raise IndexError(f"position {position} is not retained; the oldest is {self.first_position}")
+        segments = self._segments_from(position)
         last = self.position
-        place = max(
-            place
-            for place, segment in enumerate(self._segments)
-            if segment.header.next_position + bool(segment.header.open_part) <= position or place == 0
-        )
         previous = b""
-        for segment in self._segments[place:]:
+        for segment in segments:
             for record in self._files.records(segment, self._files.index(segment).before_position(position)):
                 if record.term == segment.header.next_position:
                     previous = previous or segment.header.previous_hash
@@ -508,17 +479,10 @@ class EventLog:
         Raises:
             IndexError: The position is not retained.
         """
-        self.write_behind()
-        if position < self.first_position:
-            raise IndexError(f"position {position} is not retained; the oldest is {self.first_position}")
-        place = max(
-            place
-            for place, segment in enumerate(self._segments)
-            if segment.header.next_position + bool(segment.header.open_part) <= position or place == 0
-        )
+        segments = self._segments_from(position)
         if after is not None and after.lsn < self.first_lsn:
             after = None  # it may be in the padding of a cut
-        for segment in self._segments[place:]:
+        for segment in segments:
             sequence = segment.header.sequence
             if after is None:
                 start = self._files.index(segment).before_position(position)
@@ -534,6 +498,18 @@ class EventLog:
                     yield LocatedRecord(
                         record, last, record.kind not in OPEN_KINDS, RecordBoundary(sequence, record.end, lsn)
                     )
+
+    def _segments_from(self, position: int) -> list[Segment]:
+        """Write the queued events, and return the segments from the one in which `position` begins."""
+        self.write_behind()
+        if position < self.first_position:
+            raise IndexError(f"position {position} is not retained; the oldest is {self.first_position}")
+        place = max(
+            place
+            for place, segment in enumerate(self._segments)
+            if segment.header.next_position + bool(segment.header.open_part) <= position or place == 0
+        )
+        return self._segments[place:]
 
     @property
     def lsn(self) -> int:
@@ -618,16 +594,7 @@ class EventLog:
         if not events or (kind in OPEN_KINDS) != events[-1].more:
             raise CorruptData(f"{source}: the content of a record does not match its kind {kind}")
         self._write(kind, raft_index, events[0].position, events[0].commit_ts, payload)
-        self._part_hash = previous
-        if kind in OPEN_KINDS:
-            self._open_part += 1
-            return events
-        self._open_part = 0
-        self.hash, self.raft_index = previous, raft_index
-        self.position, self.commit_ts = events[-1].position, events[-1].commit_ts
-        self._complete_lsn = self._lsn
-        if self.on_append is not None:
-            self.on_append([])
+        self._advance(raft_index, events[-1])
         return events
 
     def history(self, after_ts: int, through_ts: int) -> Iterator[Event]:
@@ -713,10 +680,8 @@ class EventLog:
         if self._compressed:
             kind, stored = compress(kind, payload)
         if active.end + len(stored) + OVERHEAD_BYTES > active.size:
-            try:
+            with fatal_io(f"event log: cannot create a segment in {self._directory}"):
                 self._roll(len(stored) + OVERHEAD_BYTES)
-            except OSError as error:
-                raise NodeFatal(f"event log: cannot create a segment in {self._directory}: {error}") from error
             active = self._segments[-1]
         record = encode_record(active.header.sequence, kind, 0, raft_index, position, stored)
         try:
@@ -731,10 +696,8 @@ class EventLog:
     def _roll(self, size: int) -> None:
         """Start a new segment. The finished one is fsynced first, so that only the newest can have a torn write."""
         active = self._segments[-1]
-        try:
+        with fatal_io(f"event log: cannot fsync {active.path}"):
             self._files.open(active).fsync()
-        except OSError as error:
-            raise NodeFatal(f"event log: cannot fsync {active.path}: {error}") from error
         self._files.save_index(active, self._files.active_index)
         self._create_segment(active.header.sequence + 1, size)
 
@@ -763,10 +726,7 @@ class EventLog:
         self._has_spare = _SPARE_NAME in names
         if CUT_NAME in names:
             self._disk.remove(f"{self._directory}/{CUT_NAME}")
-        sequences = [int(name[7:-4]) for name in names if name.startswith("events-") and name.endswith(".log")]
-        for expected, sequence in enumerate(sequences, sequences[0] if sequences else 0):
-            if sequence != expected:
-                raise CorruptData(f"{self._files.path(expected)} is missing; {self._files.path(sequence)} follows")
+        sequences = segment_sequences(names, "events-", self._files.path)
         for sequence in sequences:
             newest = sequence == sequences[-1]
             segment = self._load_header(sequence, newest)
@@ -783,7 +743,9 @@ class EventLog:
             self._create_segment(sequences[-1] + 1 if sequences else 1, 0)
             return
         while not self._load_tail(self._segments[-1]):
-            self._remove_newest()
+            path = self._files.remove_newest().path
+            if not self._segments:
+                raise CorruptData(f"{path}: begins within an event, and no segment comes before it")
         self._files.forget_indexes(self._segments[-1].header.sequence)
 
     def _lsn_after_last(self) -> int:
@@ -847,22 +809,6 @@ class EventLog:
         self._part_hash, self._open_part = self.hash, 0
         self._complete_lsn = self._lsn
         segment.end = complete_end
-        self._clean_tail(segment, file)
+        size = preallocated_bytes(header.sequence, self._segment_bytes)
+        segment.size = clean_tail("event log", self._disk, file, segment.path, segment.end, size)
         return True
-
-    def _clean_tail(self, segment: Segment, file: DiskFile) -> None:
-        try:
-            if not is_zero(file, segment.end, file.size()):
-                file.truncate(segment.end)
-            file.allocate(preallocated_bytes(segment.header.sequence, self._segment_bytes))
-            file.fsync()
-            self._disk.fsync_directory(self._directory)
-        except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                raise NodeFatal(f"event log: cannot prepare {segment.path}: {error}") from error
-        segment.size = file.size()
-
-    def _remove_newest(self) -> None:
-        segment = self._files.remove_newest()
-        if not self._segments:
-            raise CorruptData(f"{segment.path}: begins within an event, and no segment comes before it")

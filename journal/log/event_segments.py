@@ -20,12 +20,22 @@ from typing import NamedTuple
 
 import msgspec
 
+from journal.disk_files import (
+    fatal_io,
+    read_file,
+)
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData, NodeFatal
-from journal.event import UnknownFormat
 from journal.log import timelines
 from journal.log.event_records import KIND_HEADER, first_timestamp
-from journal.log.segment import OVERHEAD_BYTES, READ_BYTES_DEFAULT, Record, create_segment, encode_record, scan
+from journal.log.segment import (
+    OVERHEAD_BYTES,
+    READ_BYTES_DEFAULT,
+    Record,
+    create_segment,
+    decode_segment_header,
+    encode_record,
+    scan,
+)
 from journal.log.sparse_index import ScanStart, SparseIndex
 
 FORMAT_VERSION = 1
@@ -182,14 +192,12 @@ class EventSegments:
         """Durably remove all events before a cut in a finished segment, after `copy_after`. Raises NodeFatal."""
         old, sequence = self._segment_of(cut), cut.header.sequence
         index = self.index(old).after(ScanStart(cut.offset, cut.header.lsn), cut.point.position, cut.point.commit_ts)
-        try:
+        with fatal_io(f"event log: cannot replace {old.path}"):
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(_index_path(old))
             self._disk.fsync_directory(self._directory)
             self._disk.rename(f"{self._directory}/{CUT_NAME}", old.path)
             self._disk.fsync_directory(self._directory)
-        except OSError as error:
-            raise NodeFatal(f"event log: cannot replace {old.path}: {error}") from error
         old.is_replaced = True
         new = self.all[self.all.index(old)] = Segment(old.path, cut.header, old.end, old.end)
         self._files.pop(sequence, None)
@@ -199,13 +207,11 @@ class EventSegments:
 
     def remove_file(self, segment: Segment) -> None:
         """Remove a segment's files, durably. Raises NodeFatal."""
-        try:
+        with fatal_io(f"event log: cannot remove {segment.path}"):
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(_index_path(segment))
             self._disk.remove(segment.path)
             self._disk.fsync_directory(self._directory)
-        except OSError as error:
-            raise NodeFatal(f"event log: cannot remove {segment.path}: {error}") from error
 
     # ---- reading ----------------------------------------------------------------------------------------------------
 
@@ -259,13 +265,9 @@ class EventSegments:
 
     def _load_index(self, segment: Segment) -> SparseIndex | None:
         try:
-            file = self._disk.open(_index_path(segment))
+            return SparseIndex.decode(read_file(self._disk, _index_path(segment)))
         except FileNotFoundError:
             return None
-        try:
-            return SparseIndex.decode(file.read(file.size(), 0))
-        finally:
-            file.close()
 
     def _make_index(self, segment: Segment) -> SparseIndex:
         index = SparseIndex()
@@ -302,12 +304,10 @@ class EventSegments:
         stale = [name for name in stale if not oldest <= int(name[7:-6]) < first]
         if not stale:
             return
-        try:
+        with fatal_io(f"event log: cannot remove {stale[0]} from {self._directory}"):
             for name in stale:
                 self._disk.remove(f"{self._directory}/{name}")
             self._disk.fsync_directory(self._directory)
-        except OSError as error:
-            raise NodeFatal(f"event log: cannot remove {stale[0]} from {self._directory}: {error}") from error
 
 
 def begin_log(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
@@ -334,10 +334,4 @@ def _index_path(segment: Segment) -> str:
 
 def decode_header(path: str, payload: bytes) -> SegmentHeader:
     """Decode a segment's header record. Raises UnknownFormat or CorruptData."""
-    try:
-        version = msgspec.msgpack.decode(payload)[0]
-        if version != FORMAT_VERSION:
-            raise UnknownFormat(f"{path}: event log format {version}, expected {FORMAT_VERSION}")
-        return msgspec.msgpack.decode(payload, type=SegmentHeader)
-    except (msgspec.MsgspecError, IndexError, TypeError) as error:
-        raise CorruptData(f"{path} at offset 0: the segment header could not be decoded: {error}") from error
+    return decode_segment_header("event log", path, payload, SegmentHeader, FORMAT_VERSION)

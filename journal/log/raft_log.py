@@ -32,7 +32,6 @@ After a failed fsync the state of the disk is unknown, so the node must not resp
 from __future__ import annotations
 
 import _socket
-import errno
 import socket
 from array import array
 from bisect import bisect_right
@@ -42,18 +41,24 @@ from typing import Any
 import msgspec
 from pysyncobj.journal import Journal
 
+from journal.disk_files import (
+    DISK_FULL,
+    fatal_io,
+)
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 from journal.event import EntryKind, UnknownFormat
 from journal.log.segment import (
     HEADER_BYTES,
     OVERHEAD_BYTES,
+    clean_tail,
     create_segment,
+    decode_segment_header,
     encode_record,
-    is_zero,
     preallocated_bytes,
     read_record,
     scan,
+    segment_sequences,
 )
 
 # Importing pysyncobj replaces this function, on every platform, with one that works only on Windows.
@@ -371,7 +376,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         try:
             self._roll(size)
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno in DISK_FULL:
                 return False
             raise NodeFatal(f"Raft log: cannot create a segment in {self._directory}: {error}") from error
         return True
@@ -407,10 +412,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         This is for opening, closing and tests. The driver does not block its event loop with it.
         """
         if self.flush():
-            try:
+            with fatal_io(f"Raft log: cannot fsync {self._segments[-1].path}"):
                 self.file.fsync()
-            except OSError as error:
-                raise NodeFatal(f"Raft log: cannot fsync {self._segments[-1].path}: {error}") from error
             self.mark_durable()
 
     def prepare(self) -> None:
@@ -490,10 +493,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         if self.memberships:
             self.memberships = []
             self.memberships_version += 1
-        try:
+        with fatal_io(f"Raft log: cannot create a segment in {self._directory}"):
             self._create_segment(old[-1].sequence + 1, index, 0, restarts_in=term)
-        except OSError as error:
-            raise NodeFatal(f"Raft log: cannot create a segment in {self._directory}: {error}") from error
         self.add(bytes([EntryKind.NO_OP]), index, term)
         self.fsync()
         for segment in old:
@@ -515,10 +516,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     def _write(self, kind: int, index: int, term: int, payload: bytes) -> None:
         active = self._segments[-1]
         if active.end + self._buffered + len(payload) + OVERHEAD_BYTES > active.size:
-            try:
+            with fatal_io(f"Raft log: cannot create a segment in {self._directory}"):
                 self._roll(len(payload))
-            except OSError as error:
-                raise NodeFatal(f"Raft log: cannot create a segment in {self._directory}: {error}") from error
             active = self._segments[-1]
         record = encode_record(active.sequence, kind, self._batch, index, term, payload)
         if kind == _KIND_ENTRY:
@@ -538,10 +537,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """
         self.flush()
         active = self._segments[-1]
-        try:
+        with fatal_io(f"Raft log: cannot fsync {active.path}"):
             active.file.fsync()
-        except OSError as error:
-            raise NodeFatal(f"Raft log: cannot fsync {active.path}: {error}") from error
         self._create_segment(active.sequence + 1, self.last_index + 1, size)
 
     def _create_segment(self, sequence: int, first_index: int, size: int, *, restarts_in: int = -1) -> None:
@@ -579,11 +576,9 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     def _remove(self, segment: _Segment) -> None:
         """Delete a segment durably, so that a crash cannot leave an older segment without its successor."""
         segment.file.close()
-        try:
+        with fatal_io(f"Raft log: cannot remove {segment.path}"):
             self._disk.remove(segment.path)
             self._disk.fsync_directory(self._directory)
-        except OSError as error:
-            raise NodeFatal(f"Raft log: cannot remove {segment.path}: {error}") from error
 
     def _note_membership(self, index: int) -> None:
         self.memberships.append(index)
@@ -620,10 +615,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         for name in names:
             if name.endswith(".making"):
                 self._disk.remove(f"{self._directory}/{name}")
-        sequences = [int(name[5:-4]) for name in names if name.endswith(".log")]
-        for expected, sequence in enumerate(sequences, sequences[0] if sequences else 0):
-            if sequence != expected:
-                raise CorruptData(f"{self._path(expected)} is missing; {self._path(sequence)} follows")
+        sequences = segment_sequences(names, "raft-", self._path)
         for place, sequence in enumerate(sequences):
             self._load(sequence, first=place == 0, last=place == len(sequences) - 1)
         if not self._segments:
@@ -634,7 +626,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._firsts = [segment.first_index for segment in self._segments]
         if self.last_index >= self._first:
             self._last_entry = self.entry(self.last_index)
-        self._batch += 1  # `_clean_tail` has made the recovered records durable
+        self._batch += 1  # `clean_tail` has made the recovered records durable
         if self._restarts_in >= 0 and self.last_index < self._first:
             # The machine crashed after writing the header but before writing the entry that it announces.
             self.add(bytes([EntryKind.NO_OP]), self._first, self._restarts_in)
@@ -654,7 +646,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             return
         if head.kind != _KIND_HEADER:
             raise CorruptData(f"{path} at offset 0: record kind {head.kind} instead of a segment header")
-        header = _decode_header(path, head.payload)
+        header = decode_segment_header("Raft log", path, head.payload, _SegmentHeader, FORMAT_VERSION)
         if header.sequence != sequence:
             raise CorruptData(f"{path} at offset 0: the header belongs to segment {header.sequence}")
         if header.restarts_in >= 0:
@@ -679,7 +671,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             segment.end = record.end
             self._batch = max(self._batch, record.batch)
         if last:
-            self._clean_tail(segment)
+            size = max(preallocated_bytes(sequence, self._segment_bytes), segment.end + HEADER_BYTES)
+            segment.size = clean_tail("Raft log", self._disk, file, path, segment.end, size)
 
     def _load_record(self, segment: _Segment, kind: int, offset: int, index: int, term: int, payload: bytes) -> None:
         if kind == _KIND_TERM:
@@ -699,32 +692,3 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         if payload[0] == _MEMBERSHIP:
             self._note_membership(index)
         self.last_index = index
-
-    def _clean_tail(self, segment: _Segment) -> None:
-        """Zero the space after the last record and fsync the segment.
-
-        Zeroing prevents the remains of a torn write from being read as a record later. The fsync is needed because the
-        previous process may have stopped between a write and its fsync.
-        """
-        size = max(preallocated_bytes(segment.sequence, self._segment_bytes), segment.end + HEADER_BYTES)
-        try:
-            if not is_zero(segment.file, segment.end, segment.size):
-                segment.file.truncate(segment.end)
-            segment.file.allocate(size)
-            segment.file.fsync()
-            self._disk.fsync_directory(self._directory)
-        except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                raise NodeFatal(f"Raft log: cannot prepare {segment.path}: {error}") from error
-            size = segment.file.size()
-        segment.size = max(size, segment.file.size())
-
-
-def _decode_header(path: str, payload: bytes) -> _SegmentHeader:
-    try:
-        version = msgspec.msgpack.decode(payload)[0]
-        if version != FORMAT_VERSION:
-            raise UnknownFormat(f"{path}: Raft log format {version}, expected {FORMAT_VERSION}")
-        return msgspec.msgpack.decode(payload, type=_SegmentHeader)
-    except (msgspec.MsgspecError, IndexError, TypeError) as error:
-        raise CorruptData(f"{path} at offset 0: the segment header could not be decoded: {error}") from error

@@ -21,11 +21,17 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Iterator
-from typing import BinaryIO
+from collections.abc import Callable, Iterator
+from typing import BinaryIO, TypeVar
 
+import msgspec
+
+from journal.disk_files import (
+    DISK_FULL,
+)
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData
+from journal.errors import CorruptData, NodeFatal
+from journal.event import UnknownFormat
 from journal.log.compression import COMPRESSED, decompress
 
 MARKER = 0xB5
@@ -43,6 +49,8 @@ _FIRST_READ_BYTES = 64 << 10
 """Size of the first read, which usually reaches the end of the records in a new segment."""
 _ZEROS = bytes(1 << 20)
 _crc32 = zlib.crc32
+
+Header = TypeVar("Header")
 
 
 class Record:
@@ -137,6 +145,43 @@ def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: st
         disk.remove(path)
         raise
     return file
+
+
+def segment_sequences(names: list[str], prefix: str, path_of: Callable[[int], str]) -> list[int]:
+    """Return the numbers of a log's segments among sorted file names. Raise CorruptData if one is missing."""
+    sequences = [int(name[len(prefix) : -4]) for name in names if name.startswith(prefix) and name.endswith(".log")]
+    for expected, sequence in enumerate(sequences, sequences[0] if sequences else 0):
+        if sequence != expected:
+            raise CorruptData(f"{path_of(expected)} is missing; {path_of(sequence)} follows")
+    return sequences
+
+
+def decode_segment_header(log_name: str, path: str, payload: bytes, model: type[Header], version: int) -> Header:
+    """Decode a header record, whose first field is the format version. Raises UnknownFormat or CorruptData."""
+    try:
+        if (found := msgspec.msgpack.decode(payload)[0]) != version:
+            raise UnknownFormat(f"{path}: {log_name} format {found}, expected {version}")
+        return msgspec.msgpack.decode(payload, type=model)
+    except (msgspec.MsgspecError, IndexError, TypeError) as error:
+        raise CorruptData(f"{path} at offset 0: the segment header could not be decoded: {error}") from error
+
+
+def clean_tail(log_name: str, disk: Disk, file: DiskFile, path: str, end: int, size: int) -> int:
+    """Zero a segment from `end` on, extend it to `size` unless the disk is full, fsync it, and return its size.
+
+    Zeroing prevents the remains of a torn write from being read as a record later. The fsync is needed because the
+    previous process may have stopped between a write and its fsync. Raises NodeFatal.
+    """
+    try:
+        if not is_zero(file, end, file.size()):
+            file.truncate(end)
+        file.allocate(size)
+        file.fsync()
+        disk.fsync_directory(path.rpartition("/")[0])
+    except OSError as error:
+        if error.errno not in DISK_FULL:
+            raise NodeFatal(f"{log_name}: cannot prepare {path}: {error}") from error
+    return file.size()
 
 
 def release_unused_space(disk: Disk, directory: str) -> None:

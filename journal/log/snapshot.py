@@ -7,17 +7,23 @@ fsynced and before the Raft log is compacted. On restart, it proves that there i
 
 from __future__ import annotations
 
-import zlib
-
 import msgspec
 
 from journal.configuration import Configuration
+from journal.disk_files import (
+    CHECKSUM_BYTES,
+    decode_checked,
+    encode_checked,
+    fatal_io,
+    read_file,
+    write_file,
+)
 from journal.environment import Disk
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import CorruptData
 
 FORMAT_VERSION = 1
 _NAME = "snapshot"
-_PREFIX_BYTES = 8
+_LENGTH_BYTES = 4
 
 
 class Snapshot(msgspec.Struct, array_like=True):
@@ -42,44 +48,20 @@ NOTHING = Snapshot(FORMAT_VERSION, 0, 0, 0, b"", [])
 
 def save_snapshot(disk: Disk, directory: str, snapshot: Snapshot) -> None:
     """Replace the snapshot file atomically and durably. Raises NodeFatal."""
-    path = f"{directory}/{_NAME}"
-    data = msgspec.msgpack.encode(snapshot)
-    try:
-        file = disk.open(f"{path}.tmp", create=True)
-        try:
-            file.truncate(0)
-            file.write(len(data).to_bytes(4, "little") + _checksum(data) + data, 0)
-            file.fsync()
-        finally:
-            file.close()
-        disk.rename(f"{path}.tmp", path)
-        disk.fsync_directory(directory)
-    except OSError as error:
-        raise NodeFatal(f"cannot write {path}: {error}") from error
+    path, content = f"{directory}/{_NAME}", encode_checked(snapshot)
+    with fatal_io(f"cannot write {path}"):
+        write_file(disk, path, (len(content) - CHECKSUM_BYTES).to_bytes(_LENGTH_BYTES, "little") + content)
 
 
 def load_snapshot(disk: Disk, directory: str) -> Snapshot:
     """Read the snapshot, or return `NOTHING` if none has been written yet. Raises CorruptData."""
     path = f"{directory}/{_NAME}"
     try:
-        file = disk.open(path)
+        content = read_file(disk, path)
     except FileNotFoundError:
         return NOTHING
-    try:
-        content = file.read(file.size(), 0)
-    finally:
-        file.close()
-    data = content[_PREFIX_BYTES : _PREFIX_BYTES + int.from_bytes(content[:4], "little")]
-    if content[4:_PREFIX_BYTES] != _checksum(data):
-        raise CorruptData(f"{path} at offset 0: checksum mismatch")
-    try:
-        snapshot = msgspec.msgpack.decode(data, type=Snapshot)
-    except msgspec.MsgspecError as error:
-        raise CorruptData(f"{path} at offset 0: could not be decoded: {error}") from error
+    end = _LENGTH_BYTES + CHECKSUM_BYTES + int.from_bytes(content[:_LENGTH_BYTES], "little")
+    snapshot = decode_checked(path, content[_LENGTH_BYTES:end], Snapshot)
     if snapshot.version != FORMAT_VERSION:
         raise CorruptData(f"{path}: format {snapshot.version}, expected {FORMAT_VERSION}")
     return snapshot
-
-
-def _checksum(data: bytes) -> bytes:
-    return zlib.crc32(data).to_bytes(4, "little")

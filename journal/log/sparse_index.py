@@ -12,6 +12,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from journal.disk_files import (
+    encode_checked,
+)
+
 STEP_BYTES = 64 << 10
 
 
@@ -86,8 +90,7 @@ class SparseIndex:
     def encode(self) -> bytes:
         """Encode the index for its file, as a CRC-32 followed by msgpack."""
         columns = (self.positions, self.stamps, self.offsets, self.lsns)
-        data = msgspec.msgpack.encode([column.tobytes() for column in columns])
-        return zlib.crc32(data).to_bytes(4, "little") + data
+        return encode_checked([column.tobytes() for column in columns])
 
     @classmethod
     def decode(cls, data: bytes) -> SparseIndex | None:

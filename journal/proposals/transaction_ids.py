@@ -21,6 +21,9 @@ import zlib
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
+from journal.disk_files import (
+    fatal_io,
+)
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 
@@ -170,7 +173,7 @@ class IdMark:
 
     def __init__(self, disk: Disk, directory: str) -> None:
         self._path = f"{directory}/{_NAME}"
-        try:
+        with fatal_io(f"cannot create {self._path}"):
             is_new = _NAME not in disk.names(directory)
             self._file: DiskFile = disk.open(self._path, create=True)
             content = self._file.read(_SLOTS * _SLOT_BYTES, 0)
@@ -179,8 +182,6 @@ class IdMark:
                 self._file.write(bytes(_SLOTS * _SLOT_BYTES), 0)
                 self._file.fsync()
                 disk.fsync_directory(directory)
-        except OSError as error:
-            raise NodeFatal(f"cannot create {self._path}: {error}") from error
         slots = [content[place * _SLOT_BYTES :][: _SLOT.size] for place in range(_SLOTS)]
         marks = [_read(slot) for slot in slots]
         if not any(marks) and content.strip(b"\0"):

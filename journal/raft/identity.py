@@ -22,19 +22,23 @@ last applied entry (`TurnedAway.index`), and a node that has applied more ignore
 from __future__ import annotations
 
 import logging
-import zlib
 from collections.abc import Container
 
 import msgspec
 
 from journal.configuration import FOUNDER, Added
+from journal.disk_files import (
+    decode_checked,
+    encode_checked,
+    fatal_io,
+    read_file,
+    write_file,
+)
 from journal.environment import Disk
-from journal.errors import CorruptData, NodeFatal
 
 logger = logging.getLogger(__name__)
 
 _NAME = "identity"
-_CHECKSUM_BYTES = 4
 
 
 def replaced_directory_message(name: str) -> str:
@@ -72,14 +76,12 @@ class Identities:
 
     def __init__(self, disk: Disk, directory: str, fresh: int) -> None:
         self._disk = disk
-        self._directory = directory
-        known = self._load()
-        self._known = known or _Known(fresh, {})
-        if known is None:
-            try:
-                self._save()
-            except OSError as error:
-                raise NodeFatal(f"cannot write {directory}/{_NAME}: {error}") from error
+        self._path = path = f"{directory}/{_NAME}"
+        if _NAME in disk.names(directory):
+            self._known = decode_checked(path, read_file(disk, path), _Known)
+        else:
+            with fatal_io(f"cannot write {path}"):
+                self._save(_Known(fresh, {}))
 
     @property
     def own(self) -> int:
@@ -99,16 +101,8 @@ class Identities:
         if before.others.get(name) == identity and not is_later:
             return ""
         if name not in before.others or is_later:
-            self._known = _Known(
-                before.own,
-                {**before.others, name: identity},
-                {**before.added, name: added} if is_later else before.added,
-            )
-            try:
-                self._save()
-            except OSError:
-                self._known = before
-                raise
+            additions = {**before.added, name: added} if is_later else before.added
+            self._save(_Known(before.own, {**before.others, name: identity}, additions))
             return ""
         return replaced_directory_message(name)
 
@@ -122,38 +116,9 @@ class Identities:
         others = {name: identity for name, identity in known.others.items() if name in but}
         if len(others) == len(known.others):
             return
-        self._known = _Known(known.own, others, {name: added for name, added in known.added.items() if name in but})
-        try:
-            self._save()
-        except OSError as error:
-            raise NodeFatal(f"cannot write {self._directory}/{_NAME}: {error}") from error
+        with fatal_io(f"cannot write {self._path}"):
+            self._save(_Known(known.own, others, {name: added for name, added in known.added.items() if name in but}))
 
-    def _load(self) -> _Known | None:
-        path = f"{self._directory}/{_NAME}"
-        if _NAME not in self._disk.names(self._directory):
-            return None
-        file = self._disk.open(path)
-        try:
-            content = file.read(file.size(), 0)
-        finally:
-            file.close()
-        data = content[_CHECKSUM_BYTES:]
-        if content[:_CHECKSUM_BYTES] != zlib.crc32(data).to_bytes(_CHECKSUM_BYTES, "little"):
-            raise CorruptData(f"{path} at offset 0: checksum mismatch")
-        try:
-            return msgspec.msgpack.decode(data, type=_Known)
-        except msgspec.MsgspecError as error:
-            raise CorruptData(f"{path} at offset 0: could not be decoded: {error}") from error
-
-    def _save(self) -> None:
-        disk, path = self._disk, f"{self._directory}/{_NAME}"
-        data = msgspec.msgpack.encode(self._known)
-        file = disk.open(f"{path}.tmp", create=True)
-        try:
-            file.truncate(0)
-            file.write(zlib.crc32(data).to_bytes(_CHECKSUM_BYTES, "little") + data, 0)
-            file.fsync()
-        finally:
-            file.close()
-        disk.rename(f"{path}.tmp", path)
-        disk.fsync_directory(self._directory)
+    def _save(self, known: _Known) -> None:
+        write_file(self._disk, self._path, encode_checked(known))
+        self._known = known

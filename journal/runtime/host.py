@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 from journal import system
+from journal.durable_files import fsync_directory
 from journal.environment import ClockErrorSource, ConnectionHandler, Environment
 from journal.frames import PeerReader
 from journal.raft import listener
@@ -137,11 +138,7 @@ class SystemDisk:
 
     def fsync_directory(self, directory: str) -> None:
         """Fsync the directory, which makes its entries durable."""
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            system.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        fsync_directory(directory)
 
 
 class _Timex(ctypes.Structure):

@@ -188,10 +188,7 @@ class RemoteEventLog:
             return
         located = []
         for event in self._unlocated:
-            body = encode_event_body(
-                event.position, event.commit_ts, event.txid, event.provenance, event.catalog_changes, event.locks,
-                event.writes, event.part, event.more, event.relations, event.bulk,
-            )  # fmt: skip
+            body = encode_event_body(event, event.writes)
             begin, lsn = lsn, lsn + EVENT_PREFIX_BYTES + len(body)
             located.append(LocatedEvent(event, begin, lsn))
         self._unlocated, self._next = [], (position + len(located), lsn)

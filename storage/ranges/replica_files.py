@@ -16,8 +16,8 @@ import shutil
 from pathlib import Path
 from typing import Literal
 
+from journal.durable_files import fsync_directory
 from journal.runtime.lifecycle import Lifetime
-from storage.base_snapshot import fsync_directory
 from storage.ranges.transfer import background_turn
 
 RANGES_NAME = "ranges"

@@ -91,19 +91,7 @@ def _order_problem(previous: Event | None, event: Event) -> str | None:
 
 
 def _hash(event: Event) -> bytes:
-    body = encode_event_body(
-        event.position,
-        event.commit_ts,
-        event.txid,
-        event.provenance,
-        event.catalog_changes,
-        event.locks,
-        event.writes,
-        event.part,
-        event.more,
-        event.relations,
-        event.bulk,
-    )
+    body = encode_event_body(event, event.writes)
     return hashlib.sha256(event.previous_hash + body).digest()
 
 

@@ -96,9 +96,9 @@ def make_event(position: int, commit_us: int, txid: int, written: dict[Key, Cont
         (RELATION + str(key).encode(), msgspec.msgpack.encode(content), int(WriteKind.UPDATE))
         for key, content in written.items()
     ]
-    body = encode_event_body(position, commit_us, txid, (0, "", ""), [], [], writes)
-    own_hash = hashlib.sha256(previous_hash + body).digest()
-    return Event(position, commit_us, txid, (0, "", ""), [], [], 0, False, [], False, writes, previous_hash, own_hash)
+    event = Event(position, commit_us, txid, (0, "", ""), [], [], 0, False, [], False, writes, previous_hash)
+    event.hash = hashlib.sha256(previous_hash + encode_event_body(event, writes)).digest()
+    return event
 
 
 class _Database:

@@ -311,9 +311,7 @@ def chain_again(events: list[Event]) -> list[Event]:
     """Recompute the hash chain in place to match the events' current contents, and return the events."""
     previous_hash = GENESIS_HASH
     for one in events:
-        body = encode_event_body(
-            one.position, one.commit_ts, one.txid, one.provenance, [], [], one.writes, one.part, one.more
-        )
+        body = encode_event_body(one, one.writes)
         one.previous_hash, one.hash = previous_hash, chain_hash(previous_hash, body)
         previous_hash = one.hash
     return events

@@ -18,6 +18,7 @@ from journal.errors import CorruptData, NodeFatal
 from journal.event import (
     GENESIS_HASH,
     Block,
+    Event,
     Fragment,
     Proposal,
     UnknownFormat,
@@ -88,9 +89,11 @@ def test_event_round_trip_and_packed_writes_are_the_same_bytes(
     provenance: tuple[int, str, str],
     more: bool,
 ) -> None:
-    body = encode_event_body(number, number, 7, provenance, [1], given_locks, given_writes, 2, more)
+    fields = (number, number, 7, provenance, [1], given_locks, 2, more, [], False, given_writes)
+    body = encode_event_body(Event(*fields), given_writes)
+    assert body == msgspec.msgpack.encode(fields)
     packed = msgspec.Raw(encode_writes(given_writes))
-    assert body == encode_event_body(number, number, 7, provenance, [1], given_locks, packed, 2, more)
+    assert body == encode_event_body(Event(*fields), packed)
     own = chain_hash(GENESIS_HASH, body)
     event = decode_event(body, GENESIS_HASH, own)
     assert (event.position, event.writes, event.locks, event.more) == (number, given_writes, given_locks, more)

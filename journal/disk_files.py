@@ -1,0 +1,61 @@
+"""Small files on a `Disk` that are read and replaced as a whole, and the treatment of I/O errors."""
+
+from __future__ import annotations
+
+import errno
+import zlib
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import TypeVar
+
+import msgspec
+
+from journal.environment import Disk
+from journal.errors import CorruptData, NodeFatal
+
+DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
+CHECKSUM_BYTES = 4
+
+Content = TypeVar("Content")
+
+
+@contextmanager
+def fatal_io(failure: str) -> Iterator[None]:
+    """Convert an OSError into a NodeFatal whose message begins with `failure`."""
+    try:
+        yield
+    except OSError as error:
+        raise NodeFatal(f"{failure}: {error}") from error
+
+
+def read_file(disk: Disk, path: str) -> bytes:
+    """Return the content of a file. Raises OSError."""
+    with closing(disk.open(path)) as file:
+        return file.read(file.size(), 0)
+
+
+def write_file(disk: Disk, path: str, content: bytes) -> None:
+    """Create or replace a file atomically and durably. Raises OSError."""
+    with closing(disk.open(f"{path}.tmp", create=True)) as file:
+        file.truncate(0)
+        file.write(content, 0)
+        file.fsync()
+    disk.rename(f"{path}.tmp", path)
+    disk.fsync_directory(path.rpartition("/")[0])
+
+
+def encode_checked(value: object) -> bytes:
+    """Encode a value as a CRC-32 followed by msgpack."""
+    data = msgspec.msgpack.encode(value)
+    return zlib.crc32(data).to_bytes(CHECKSUM_BYTES, "little") + data
+
+
+def decode_checked(path: str, content: bytes, model: type[Content]) -> Content:
+    """Decode the result of `encode_checked`. Raises CorruptData, whose message names `path`."""
+    data = content[CHECKSUM_BYTES:]
+    if content[:CHECKSUM_BYTES] != zlib.crc32(data).to_bytes(CHECKSUM_BYTES, "little"):
+        raise CorruptData(f"{path} at offset 0: checksum mismatch")
+    try:
+        return msgspec.msgpack.decode(data, type=model)
+    except msgspec.MsgspecError as error:
+        raise CorruptData(f"{path} at offset 0: could not be decoded: {error}") from error
