@@ -42,10 +42,6 @@ class RandomSource(Protocol):
         """Return a random float in [0, 1)."""
         ...
 
-    def getrandbits(self, count: int, /) -> int:
-        """Return an int with `count` random bits."""
-        ...
-
 
 class DiskFile(Protocol):
     """One open file. All calls may raise OSError."""

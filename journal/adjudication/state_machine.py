@@ -13,7 +13,6 @@ the last part.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, Protocol
 
@@ -68,7 +67,6 @@ class StateMachine:
         self._events = events
         self._subscribers: list[Subscriber] = []
         self._early: Subscriber | None = None  # the subscriber whose storage view `staging.ahead` feeds
-        self._waiters: list[tuple[int, asyncio.Future[None]]] = []
         self.is_publishing = False
         self.relay: Relay | None = None
 
@@ -158,7 +156,7 @@ class StateMachine:
             last = self._whole_end_of(proposal, staged, verdict)
             self.is_publishing = False
             ahead.publish(last)
-            self._advance(last)
+            self.frontier = Frontier(last.position, last.commit_ts)
         else:
             for event, packed in parts:
                 self._events.append_part(index, event, packed)
@@ -267,39 +265,9 @@ class StateMachine:
         if ahead is not None:
             self.staging.ahead, self._early = ahead, subscriber
 
-    @property
-    def is_awaited(self) -> bool:
-        """Check whether any caller is waiting for a position."""
-        return bool(self._waiters)
-
-    async def reached(self, position: int) -> None:
-        """Wait until the event at `position` has been delivered to the subscribers."""
-        if self.frontier.position < position:
-            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiters.append((position, future))
-            await future
-
-    def stop(self, error: BorealError) -> None:
-        """Fail all callers that are waiting for a position with `error`, because publishing has stopped."""
-        waiters, self._waiters = self._waiters, []
-        for _, future in waiters:
-            if not future.done():
-                future.set_exception(error)
-
     def _publish(self, events: list[Event]) -> None:
         for subscriber in self._subscribers:
             subscriber(events)
-        if not events[-1].more:
-            self._advance(events[-1])
-
-    def _advance(self, last: Event) -> None:
-        """Advance the frontier to `last` and wake the callers whose position has been reached."""
-        self.frontier = Frontier(last.position, last.commit_ts)
-        if self._waiters:
-            waiting = []
-            for position, future in self._waiters:
-                if position > last.position:
-                    waiting.append((position, future))
-                elif not future.done():
-                    future.set_result(None)
-            self._waiters = waiting
+        last = events[-1]
+        if not last.more:
+            self.frontier = Frontier(last.position, last.commit_ts)

@@ -41,7 +41,6 @@ from journal.reads.barriers import ReadCallback
 from journal.remote import messages
 from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, encode
 from journal.remote.messages import Page, Publish, Read, Staged
-from journal.runtime.recovery import load_fragment
 from journal.runtime.replica import Replica
 
 PAGE_BYTES = 256 << 10
@@ -187,10 +186,7 @@ class FeedServer:
             self._push(summarized_for, messages.EVENTS, parts)
         for lacking, channels in by_lacking.items():
             indices = transaction.indices[last.part - lacking :]
-            self._push(channels, messages.PUBLISH, Publish(last, [self._packed(index) for index in indices]))
-
-    def _packed(self, index: int) -> bytes:
-        return load_fragment(self._replica.log, index).packed
+            self._push(channels, messages.PUBLISH, Publish(last, [*map(self._replica.packed_writes, indices)]))
 
     def _push(self, channels: list[Channel], kind: Kind[Body, None], body: Body) -> None:
         encoded = msgspec.Raw(encode(body))
@@ -233,7 +229,7 @@ class FeedServer:
         ]
         if lacking:
             index, txid = min(lacking)
-            news.fragment = txid, has.get(txid, 0), self._packed(index)
+            news.fragment = txid, has.get(txid, 0), self._replica.packed_writes(index)
         if lacking or news.ended:
             reader.wants_fragment = None
             reply(news)

@@ -26,13 +26,10 @@ Hot path: runs once per entry on every member. DESIGN.md has measurements from t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 
-from journal.adjudication.early_apply import EarlyApplyQueue, EarlyView
-from journal.adjudication.state_machine import StateMachine, Subscriber
+from journal.adjudication.state_machine import StateMachine
 from journal.clock import HybridClock
 from journal.environment import WallClock
-from journal.errors import BorealError
 from journal.event import Block, EntryKind, Fragment, Outcome, Verdict, decode_entry
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
@@ -43,7 +40,6 @@ from journal.raft.forwarding import Forwarder
 from journal.raft.membership import Membership
 from journal.reads.clock_skew import ClockSkewMonitor
 from journal.runtime.lifecycle import Lifetime
-from journal.runtime.recovery import load_fragment
 from journal.settings import ReplicaSettings
 
 ENTRIES_PER_ITERATION = 64
@@ -120,43 +116,6 @@ class Applier:
         self.start_compaction: Callable[[], None] = lambda: None
         self.start_fsync: Callable[[], None] = lambda: None
 
-    def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
-        """Call `subscriber(events)` for every batch of events, in order, before the proposers get their verdicts.
-
-        A large event arrives in several calls as several Events with the same position, all but the last with `more`
-        set. Its largest values are split into chunks (`journal.value_chunks`).
-
-        Args:
-            subscriber: Must not raise; an exception stops the node.
-            after: The position that the subscriber already has. Later events in the event log are replayed within this
-                call. If None, only events published from now on are delivered.
-            early: The storage view behind `subscriber`, if it accepts rows of large transactions before they commit.
-        """
-        ahead = None
-        if early is not None:
-            lifetime = self._lifetime
-            in_background = partial(
-                lifetime.in_background, is_first=True
-            )  # reads are slower until the rows are in their final location
-            ahead = EarlyApplyQueue(
-                early, self._packed_writes, lifetime.soon, in_background, lifetime.later, self._wake
-            )
-        self._machine.subscribe(subscriber, after, ahead)
-
-    async def reached(self, position: int) -> None:
-        """Wait until the event at `position` has been delivered to the subscribers.
-
-        Raises:
-            BorealError: The journal has stopped.
-        """
-        if not self._lifetime.running:
-            raise BorealError("the journal stopped")
-        self.mark_active()
-        await self._machine.reached(position)
-
-    def _packed_writes(self, index: int) -> bytes:
-        return load_fragment(self._log, index).packed
-
     @property
     def is_publishing_large(self) -> bool:
         """Return whether a large event is partly published, which blocks applying later entries."""
@@ -182,7 +141,6 @@ class Applier:
             or self._queue.ordered
             or self._forwarder.undecided
             or self._forwarder.fragment_bytes
-            or self._machine.is_awaited
             or not self._lifetime.ready.done()
             or self._consensus.committed_index - self.index >= ENTRIES_PER_ITERATION
         )

@@ -30,14 +30,15 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from functools import partial
 
 from journal.adjudication.adjudicator import Adjudicator
-from journal.adjudication.early_apply import EarlyView
+from journal.adjudication.early_apply import EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import Frontier, StateMachine, Subscriber
 from journal.clock import HybridClock
 from journal.configuration import Configuration, Peer, founding
 from journal.environment import Environment
-from journal.errors import BorealError, NodeFatal
+from journal.errors import NodeFatal
 from journal.event import Outcome, Proposal, Verdict
 from journal.feeds.catch_up import CatchUpMarker
 from journal.log.event_log import EventLog
@@ -75,7 +76,7 @@ from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members, timing_of
 from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
-from journal.runtime.recovery import Recovered, recover
+from journal.runtime.recovery import Recovered, load_fragment, recover
 from journal.runtime.report import MemberReport, ReplicaReport
 from journal.settings import ReplicaSettings as ReplicaSettings
 
@@ -452,7 +453,6 @@ class Replica:
         queue.give_up(float("inf"), unknown)
         while queue.capacity_waiters:
             queue.wake_capacity_waiter()
-        self.machine.stop(BorealError(reason))
 
     # ---- public interface -------------------------------------------------------------------------------------------
 
@@ -477,9 +477,10 @@ class Replica:
         return self.machine.adjudicator
 
     def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
-        """Call `subscriber(events)` for every batch of committed events, in order.
+        """Call `subscriber(events)` for every batch of events, in order, before the proposers get their verdicts.
 
-        A large event arrives in several parts with the same position, all but the last with `more` set.
+        A large event arrives in several calls as several Events with the same position, all but the last with `more`
+        set. Its largest values are split into chunks (`journal.value_chunks`).
 
         Args:
             subscriber: Must not raise; an exception stops the node.
@@ -487,7 +488,15 @@ class Replica:
                 call. If None, only events published from now on are delivered.
             early: The storage view behind `subscriber`, if it accepts rows of large transactions before they commit.
         """
-        self.applier.subscribe(subscriber, after, early)
+        ahead, lifetime = None, self.lifetime
+        if early is not None:
+            first = partial(lifetime.in_background, is_first=True)  # reads are slower until the rows have been moved
+            ahead = EarlyApplyQueue(early, self.packed_writes, lifetime.soon, first, lifetime.later, self.driver.wake)
+        self.machine.subscribe(subscriber, after, ahead)
+
+    def packed_writes(self, index: int) -> bytes:
+        """Return the encoded writes of the fragment in a Raft entry."""
+        return load_fragment(self.log, index).packed
 
     async def resolve(self, txid: int) -> TransactionStatus:
         """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit.

@@ -12,6 +12,7 @@ import uvloop
 
 from journal.configuration import Peer
 from journal.environment import Environment
+from journal.errors import BorealError
 from journal.event import Event, Outcome, Proposal, Verdict
 from journal.runtime.host import SystemClock, SystemNetwork
 from journal.runtime.replica import Replica, ReplicaSettings
@@ -66,6 +67,16 @@ def run(work: Awaitable[None]) -> None:
         await asyncio.wait_for(work, 600)
 
     uvloop.run(main())
+
+
+async def reached(replica: Replica, position: int) -> None:
+    """Wait, as an active client, until a replica has published `position`. Raise BorealError if it stops."""
+    while replica.lifetime.running:
+        replica.applier.mark_active()
+        if replica.frontier.position >= position:
+            return
+        await asyncio.sleep(0.001)
+    raise BorealError("the journal stopped")
 
 
 def free_ports(count: int) -> list[int]:
@@ -183,7 +194,7 @@ class Cluster:
 
     async def agree(self, position: int) -> None:
         for replica in self.replicas.values():
-            await replica.applier.reached(position)
+            await reached(replica, position)
         chains = [
             [(event.position, event.txid, event.hash) for event in replica.events.read(1)]
             for replica in self.replicas.values()

@@ -39,7 +39,7 @@ from journal.log.raft_log import RaftLog
 from journal.log.snapshot import save_snapshot
 from journal.log.timelines import Timelines
 from journal.runtime.replica import Replica
-from tests.journal.cluster import PREFIX, Cluster, put, run, simulated, three
+from tests.journal.cluster import PREFIX, Cluster, put, reached, run, simulated, three
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.stopwatch import stopwatch
 
@@ -58,7 +58,7 @@ async def fill(cluster: Cluster, first: int, count: int) -> Verdict:
 async def compact(cluster: Cluster) -> None:
     leader = await cluster.leader()
     for replica in cluster.replicas.values():
-        await asyncio.wait_for(replica.applier.reached(leader.frontier.position), 10)
+        await asyncio.wait_for(reached(replica, leader.frontier.position), 10)
         replica.events.write_behind()
         replica.events.fsync()
         save_snapshot(replica.environment.disk, "/j", replica.keeper.snapshot())
@@ -91,7 +91,7 @@ def test_a_member_behind_the_compacted_log_catches_up_from_a_feed(loss: Loss) ->
         assert large.committed
         await compact(cluster)
         again = await cluster.start(number)
-        await asyncio.wait_for(again.applier.reached(66), 20)
+        await asyncio.wait_for(reached(again, 66), 20)
         last = await cluster.commit(1000)
         await cluster.agree(last.position)
         assert list(again.events.verify())[-1] == last.position
@@ -146,7 +146,7 @@ def test_catching_up_survives_crashes_anywhere() -> None:
                 cluster.disks[number].crash(chance, Loss.SOME)
             cluster.disks[number]._failures.clear()
         again = await cluster.start(number)
-        await asyncio.wait_for(again.applier.reached(85), 20)
+        await asyncio.wait_for(reached(again, 85), 20)
         last = await cluster.commit(1000)
         await cluster.agree(last.position)
         assert list(again.events.verify())[-1] == last.position
@@ -175,23 +175,23 @@ def test_joining_member_survives_a_crash_of_its_source_and_of_itself() -> None:
 
             replica.events.records = noted  # type: ignore[method-assign]
         joining = await cluster.start(3, joining=True)
-        await asyncio.wait_for(joining.applier.reached(10), 20)
+        await asyncio.wait_for(reached(joining, 10), 20)
         assert served.count("node-0") < 4 < served.count("node-1")
         assert "node-2" not in served
         await cluster.crash(1, Loss.SOME)
         assert joining.frontier.position < 50
-        await asyncio.wait_for(joining.applier.reached(joining.frontier.position + 10), 20)
+        await asyncio.wait_for(reached(joining, joining.frontier.position + 10), 20)
         assert served.count("node-0") < 4 < served.count("node-2")
         assert joining.frontier.position < 80
         await cluster.crash(3, Loss.SOME)
         assert read_mark(cluster.disks[3], "/j") is CatchUpMarker.JOINING
         joining = await cluster.start(3, joining=True)
-        await asyncio.wait_for(joining.applier.reached(80), 20)
+        await asyncio.wait_for(reached(joining, 80), 20)
         await cluster.start(1)
         leader = await cluster.leader()
         assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
         last = await cluster.commit(1000)
-        await asyncio.wait_for(joining.applier.reached(last.position), 10)
+        await asyncio.wait_for(reached(joining, last.position), 10)
         assert (await change(leader, Change.PROMOTE, member_of(cluster, 3))).committed
         last = await cluster.commit(1001)
         await cluster.agree(last.position)
@@ -217,7 +217,7 @@ def test_staged_fragments_are_not_lost_at_the_feed_cut() -> None:
             replica.log.compact(staged - 1)
         assert leader.log.first_index > 5
         again = await cluster.start(number)
-        await asyncio.wait_for(again.applier.reached(80), 20)
+        await asyncio.wait_for(reached(again, 80), 20)
         assert (await large.commit(Proposal(500, leader.frontier.commit_ts))).committed
         last = await cluster.commit(1000)
         await cluster.agree(last.position)
@@ -240,7 +240,7 @@ def test_the_feed_cut_does_not_divide_a_large_transaction_that_has_committed(res
             await large.add([(PREFIX + letter + b"%05d" % each, b"y" * 100, 0) for each in range(2000)])
         assert (await first.commit(Proposal(500, leader.frontier.commit_ts))).committed
         await fill(cluster, 50, 5)
-        await cluster.replicas[other].applier.reached(46)
+        await reached(cluster.replicas[other], 46)
         for replica in cluster.replicas.values():
             replica.events.write_behind()
             await replica.keeper.make_durable(replica.applier.index, replica.membership.configuration)
@@ -248,7 +248,7 @@ def test_the_feed_cut_does_not_divide_a_large_transaction_that_has_committed(res
         assert leader.log.first_index > 5
         if restarts:  # the member that will serve the feed has to find the overlap in its Raft log
             await cluster.crash(other, Loss.NOTHING)
-            await (await cluster.start(other)).applier.reached((await cluster.commit(900)).position)
+            await reached((await cluster.start(other)), (await cluster.commit(900)).position)
         again = await cluster.start(number)
         await cluster.agree((await cluster.commit(1000)).position)
         assert [event.txid for event in again.events.read(41) if not event.more][0] == 500
@@ -273,14 +273,14 @@ def test_a_new_member_joins_is_promoted_and_the_old_one_removed(compacted: bool)
             await compact(cluster)
         leader = await cluster.leader()
         joining = await cluster.start(3, joining=True)
-        await asyncio.wait_for(joining.applier.reached(40), 20)
+        await asyncio.wait_for(reached(joining, 40), 20)
         assert not joining.is_leader
         early = await change(leader, Change.PROMOTE, member_of(cluster, 3))
         assert "has not caught up" in early.reason
         assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
         assert not leader.members.configuration.member("node-3").voter  # type: ignore[union-attr]
         await cluster.commit(100)
-        await asyncio.wait_for(joining.applier.reached(41), 5)
+        await asyncio.wait_for(reached(joining, 41), 5)
         assert (await change(leader, Change.PROMOTE, member_of(cluster, 3))).committed
         assert leader.members.configuration.voters == ["node-0", "node-1", "node-2", "node-3"]
         refused = await change(leader, Change.REMOVE, member_of(cluster, cluster.number_of(leader)))
@@ -317,10 +317,10 @@ def test_from_one_voter_to_three() -> None:
         await fill(cluster, 1, 10)
         for number in (1, 2):
             joining = await cluster.start(number, joining=True)
-            await asyncio.wait_for(joining.applier.reached(10), 10)
+            await asyncio.wait_for(reached(joining, 10), 10)
             assert (await change(first, Change.ADD, member_of(cluster, number))).committed
             await cluster.commit(100 + number)
-            await asyncio.wait_for(joining.applier.reached(first.frontier.position), 5)
+            await asyncio.wait_for(reached(joining, first.frontier.position), 5)
             assert (await change(first, Change.PROMOTE, member_of(cluster, number))).committed
         await cluster.crash(0, Loss.EVERYTHING)
         last = await cluster.commit(200)
@@ -338,7 +338,7 @@ def test_single_voter_with_a_learner_commits_right_after_its_fsync() -> None:
         first = await cluster.start(0)
         await fill(cluster, 1, 10)
         joining = await cluster.start(1, joining=True)
-        await asyncio.wait_for(joining.applier.reached(10), 10)
+        await asyncio.wait_for(reached(joining, 10), 10)
         assert (await change(first, Change.ADD, member_of(cluster, 1))).committed
         await cluster.commit(100)
         took = []
@@ -412,10 +412,10 @@ def test_voter_that_lost_its_disk_cannot_rejoin_directly() -> None:
         assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
         cluster.disks[number] = SimulatedDisk()
         again = await cluster.start(number, joining=True)
-        await asyncio.wait_for(again.applier.reached(1), 10)
+        await asyncio.wait_for(reached(again, 1), 10)
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         await cluster.commit(2)
-        await asyncio.wait_for(again.applier.reached(2), 10)
+        await asyncio.wait_for(reached(again, 2), 10)
         assert (await change(leader, Change.PROMOTE, member_of(cluster, number))).committed
         await cluster.agree(2)
 
@@ -470,7 +470,7 @@ def test_a_feed_resumes_at_any_member_across_failures() -> None:
         peers = [cluster.peer(number) for number in range(3)]
 
         async def resume(number: int) -> None:
-            await cluster.replicas[number].applier.reached(leader.frontier.position)
+            await reached(cluster.replicas[number], leader.frontier.position)
             seen.extend(await fetch(client, peers[number], copy.position + 1, copy))
 
         leader = await cluster.leader()

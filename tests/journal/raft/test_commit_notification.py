@@ -20,7 +20,7 @@ from journal.raft.commit_notification import CommitNotification
 from journal.raft.replication import WITNESS_SECONDS
 from journal.raft.transport import Message
 from journal.runtime.replica import Replica
-from tests.journal.cluster import Cluster, put, run, three
+from tests.journal.cluster import Cluster, put, reached, run, three
 from tests.journal.reads.test_strong_reads import barrier
 from tests.simulation.loop import SimulatedLoop
 from tests.stopwatch import stopwatch
@@ -147,7 +147,7 @@ def test_commits_and_reads_do_not_wait_for_a_heartbeat() -> None:
         for txid in range(2, 12):
             # A follower learns of commits by the leader's clients without asking.
             last = await leader.submit(put(txid, leader.frontier.commit_ts, b"%d" % txid))
-            await followers[0].applier.reached(last.position)
+            await reached(followers[0], last.position)
             # A follower's own clients receive their verdicts and read the newest data.
             last = await followers[1].submit(put(txid + 100, followers[1].frontier.commit_ts, b"a%d" % txid))
             assert last.committed

@@ -16,7 +16,7 @@ import pytest
 from journal.event import Outcome, Proposal, Verdict
 from journal.raft.transport import Message
 from journal.runtime.replica import Replica
-from tests.journal.cluster import PREFIX, Cluster, put, three
+from tests.journal.cluster import PREFIX, Cluster, put, reached, three
 from tests.journal.simulated import Loss
 from tests.stopwatch import stopwatch
 
@@ -71,7 +71,7 @@ def test_a_member_that_was_cut_off_returns_without_an_election() -> None:
         leader = await cluster.leader()
         term = leader.consensus.raftCurrentTerm
         number = cluster.number_of(follower)
-        await follower.applier.reached(1)
+        await reached(follower, 1)
         cluster.partition(number)
         await asyncio.sleep(1.5)
         # Because of pre-vote, a member that cannot get votes does not raise its term.
@@ -79,7 +79,7 @@ def test_a_member_that_was_cut_off_returns_without_an_election() -> None:
         last = await cluster.commit(2)
         assert follower.frontier.position == 1
         cluster.heal()
-        await follower.applier.reached(last.position)
+        await reached(follower, last.position)
         assert await cluster.leader() is leader
         assert leader.consensus.raftCurrentTerm == term
 
@@ -94,7 +94,7 @@ def test_a_member_with_a_higher_term_is_taken_back() -> None:
         # Simulate a candidacy whose vote requests reached no other member.
         follower.consensus._SyncObj__setCurrentTerm(leader.consensus.raftCurrentTerm + 7, None)
         last = await cluster.commit(2)
-        await asyncio.wait_for(follower.applier.reached(last.position), 5)
+        await asyncio.wait_for(reached(follower, last.position), 5)
         terms = {replica.consensus.raftCurrentTerm for replica in cluster.replicas.values()}
         assert len(terms) == 1
 
@@ -250,7 +250,7 @@ def test_peer_that_does_not_read_costs_bounded_memory_and_no_latency() -> None:
         buffered = leader.transport._writers[follower.name].transport.get_write_buffer_size()
         assert buffered < 3 << 20
         inbound.transport.resume_reading()
-        await asyncio.wait_for(follower.applier.reached(399), 10)
+        await asyncio.wait_for(reached(follower, 399), 10)
         assert cluster.views[number].position == 399
 
     three(work, peer_bytes_in_flight_max=1 << 20)

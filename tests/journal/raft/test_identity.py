@@ -21,7 +21,7 @@ from journal.errors import CorruptData, MemberRemoved, NodeFatal
 from journal.raft.identity import Identities
 from journal.raft.transport import TurnedAway
 from journal.runtime.replica import Replica
-from tests.journal.cluster import Cluster, run, three
+from tests.journal.cluster import Cluster, reached, run, three
 from tests.journal.feeds.test_catch_up import change, member_of
 from tests.journal.simulated import Loss, SimulatedDisk
 
@@ -107,7 +107,7 @@ def test_member_removed_while_down_stops_on_return() -> None:
         # Once added again, the member resumes from its existing data.
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         back = await cluster.start(number)
-        await asyncio.wait_for(back.applier.reached(3), 10)
+        await asyncio.wait_for(reached(back, 3), 10)
         await cluster.agree(3)
 
     three(work)
@@ -193,12 +193,12 @@ def test_returning_member_accepts_a_leader_that_was_replaced_meanwhile() -> None
         assert (await change(leader, Change.ADD, member_of(cluster, 1))).committed
         replaced = await cluster.start(1, joining=True)
         last = await cluster.commit(10)
-        await asyncio.wait_for(replaced.applier.reached(last.position), 10)
+        await asyncio.wait_for(reached(replaced, last.position), 10)
         await promote(cluster, leader, 1)
         await hand_over(cluster, 1)
         last = await cluster.commit(11)
         back = await cluster.start(away)
-        await asyncio.wait_for(back.applier.reached(last.position), 10)
+        await asyncio.wait_for(reached(back, last.position), 10)
         assert (await cluster.leader()).name == "node-1"
         await cluster.stop()
 
@@ -221,14 +221,14 @@ def test_returning_member_accepts_a_leader_that_was_added_meanwhile() -> None:
         leader = await cluster.leader()
         assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
         last = await cluster.commit(2)
-        await asyncio.wait_for(added.applier.reached(last.position), 10)
+        await asyncio.wait_for(reached(added, last.position), 10)
         await promote(cluster, leader, 3)
         await hand_over(cluster, 3)
         assert known(added, "node-3").added[1] > cluster.founders
         back = await cluster.start(away)
         assert back.members.configuration.member("node-3") is None
         last = await cluster.commit(3)
-        await asyncio.wait_for(back.applier.reached(last.position), 10)
+        await asyncio.wait_for(reached(back, last.position), 10)
         assert (await cluster.leader()).name == "node-3"
         async with asyncio.timeout(10):  # a feed may deliver events before the configuration entry
             while back.members.configuration != added.members.configuration:  # noqa: ASYNC110 - no event to wait for
@@ -292,9 +292,9 @@ def test_founder_with_an_empty_directory_is_rejected() -> None:
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         cluster.disks[number] = SimulatedDisk()
         joined = await cluster.start(number, joining=True)
-        await asyncio.wait_for(joined.applier.reached(1), 10)
+        await asyncio.wait_for(reached(joined, 1), 10)
         await cluster.commit(2)
-        await asyncio.wait_for(joined.applier.reached(2), 10)
+        await asyncio.wait_for(reached(joined, 2), 10)
         # From now on, all members accept the new directory.
         await cluster.crash(number, Loss.EVERYTHING)
         await cluster.start(number)
@@ -356,7 +356,7 @@ def test_caught_up_member_waiting_to_be_added_does_not_consider_itself_removed()
         last = await cluster.commit(1)
         await cluster.agree(last.position)  # else the feed may end early; a non-member gets nothing more
         waiting = await cluster.start(3, joining=True)
-        await asyncio.wait_for(waiting.applier.reached(last.position), 10)
+        await asyncio.wait_for(reached(waiting, last.position), 10)
         while waiting.consensus.abstains:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         newer = TurnedAway(waiting.applier.index + 10, "node-3 is not a member of the cluster")
@@ -366,7 +366,7 @@ def test_caught_up_member_waiting_to_be_added_does_not_consider_itself_removed()
         assert not waiting.lifetime.failed.done()
         assert (await change(await cluster.leader(), Change.ADD, member_of(cluster, 3))).committed
         last = await cluster.commit(2)
-        await asyncio.wait_for(waiting.applier.reached(last.position), 10)
+        await asyncio.wait_for(reached(waiting, last.position), 10)
         await cluster.stop()
 
     run(work())

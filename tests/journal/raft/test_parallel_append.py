@@ -19,7 +19,7 @@ import pytest
 from journal.environment import DiskFile
 from journal.event import Verdict
 from journal.runtime.replica import Replica
-from tests.journal.cluster import Cluster, put, three
+from tests.journal.cluster import Cluster, put, reached, three
 from tests.journal.simulated import Loss
 
 
@@ -91,7 +91,7 @@ def test_entry_lost_by_the_leader_survives_on_the_followers() -> None:
         await crash
         other = await cluster.leader()
         back = await cluster.start(number)
-        await asyncio.wait_for(back.applier.reached(2), 10)
+        await asyncio.wait_for(reached(back, 2), 10)
         assert other.report().term > term
         await cluster.agree(2)
 

@@ -22,7 +22,7 @@ from journal.remote import commits, feed_server, links, messages, port
 from journal.remote.channel import Kind
 from journal.remote.client import EventsUnavailable, JournalClient
 from journal.runtime.replica import Replica
-from tests.journal.cluster import PREFIX, View, put
+from tests.journal.cluster import PREFIX, View, put, reached
 from tests.journal.remote.ports import PortCluster, with_ports
 from tests.journal.simulated import SimulatedDisk
 
@@ -130,7 +130,7 @@ def test_verdicts_come_after_the_events_and_reads_share_a_barrier() -> None:
         assert replica.machine.relay is None
         for txid in range(1, 200):
             replica.propose(put(txid, 0, b"%d" % txid, value=bytes(5000)), lambda verdict: None)
-        await replica.applier.reached(199)
+        await reached(replica, 199)
         client, view = await cluster.client(), View()
         delay(cluster, messages.READ)
         client.subscribe(view, 0)  # it needs several pages to catch up
@@ -165,7 +165,7 @@ def test_without_a_member_a_sent_proposal_is_unknown_and_others_are_refused(monk
         client, _ = await following(cluster)
         cluster.mute(client, 0)
         sent = asyncio.ensure_future(client.submit(put(1, 0, b"a")))
-        await cluster.replicas[0].applier.reached(1)
+        await reached(cluster.replicas[0], 1)
         for module, name in ((commits, "LEADER"), (commits, "IN_DOUBT"), (client_module, "LEADER")):
             monkeypatch.setattr(module, f"{name}_SECONDS_MAX", 0.05)
         cluster.cut(client, 0)
@@ -394,7 +394,7 @@ def test_a_repeated_proposal_that_left_the_conflict_window_is_unknown_and_does_n
         replica = cluster.replicas[0]
         cluster.mute(client, 0)
         sent = asyncio.ensure_future(client.submit(put(1, 0, b"a", kind=WriteKind.UNCHECKED)))
-        await replica.applier.reached(1)
+        await reached(replica, 1)
         replica.clock.observe(replica.frontier.commit_ts + 2 * replica.settings.window_us)
         await cluster.commit(2)
         cluster.cut(client, 0)

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from journal.event import Verdict
 from journal.runtime.applier import ENTRIES_PER_ITERATION
 from journal.runtime.replica import Replica
-from tests.journal.cluster import Cluster, put, three
+from tests.journal.cluster import Cluster, put, reached, three
 from tests.journal.reads.test_strong_reads import barrier, closed
 
 _SECONDS_MAX = 10.0
@@ -24,7 +24,7 @@ async def _resting(cluster: Cluster) -> Replica:
     """Return an idle follower that has applied everything and whose timer will not fire during the test."""
     leader = await cluster.leader()
     follower = (await cluster.followers())[0]
-    await follower.applier.reached(leader.frontier.position)
+    await reached(follower, leader.frontier.position)
     follower.members.tick_seconds = 30.0
     await asyncio.sleep(0.05)
     _let_rest(follower)
@@ -95,7 +95,7 @@ def test_historical_read_does_not_wait_for_the_timer() -> None:
 
 def test_waiting_for_a_position_applies_deferred_events() -> None:
     async def follow(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
-        await follower.applier.reached(verdict.position)
+        await reached(follower, verdict.position)
 
     _wakes(follow)
 
@@ -107,19 +107,6 @@ def test_commit_at_an_idle_follower_gets_its_verdict() -> None:
         assert follower.frontier.position >= own.position
 
     _wakes(commit)
-
-
-def test_pending_waiter_prevents_deferral() -> None:
-    async def work(cluster: Cluster) -> None:
-        follower = await _resting(cluster)
-        waiting = asyncio.ensure_future(follower.applier.reached(follower.frontier.position + 1))
-        await asyncio.sleep(0)
-        _let_rest(follower)
-        await cluster.commit(1)
-        async with asyncio.timeout(_SECONDS_MAX):
-            await waiting
-
-    three(work)
 
 
 def test_deferred_entries_are_limited_to_one_apply_pass() -> None:

@@ -30,7 +30,7 @@ from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings, TransactionStatus
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, run, simulated, three
+from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, reached, run, simulated, three
 from tests.journal.simulated import Loss, SimulatedDisk
 
 
@@ -317,7 +317,7 @@ def test_a_reader_follows_the_event_log_until_the_replica_stops() -> None:
 
         async def consume() -> None:
             while True:
-                await replica.applier.reached(4 + len(seen))
+                await reached(replica, 4 + len(seen))
                 seen.extend(event.position for event in replica.events.read(4 + len(seen)))
 
         task = asyncio.ensure_future(consume())
