@@ -27,20 +27,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from journal.adjudication.state_machine import StateMachine
-from journal.clock import HybridClock
-from journal.environment import WallClock
 from journal.event import Block, EntryKind, Fragment, Outcome, Verdict, decode_entry
-from journal.log.event_log import EventLog
-from journal.log.raft_log import RaftLog
 from journal.proposals.pending import Callback, Ordered
-from journal.proposals.queue import ProposalQueue
-from journal.raft.consensus import Consensus
-from journal.raft.forwarding import Forwarder
-from journal.raft.membership import Membership
-from journal.reads.clock_skew import ClockSkewMonitor
-from journal.runtime.lifecycle import Lifetime
-from journal.settings import ReplicaSettings
+from journal.runtime.core import Core
 
 ENTRIES_PER_ITERATION = 64
 _PARTS_PER_FSYNC = 16
@@ -56,7 +45,6 @@ class Applier:
     """Applies the committed entries of one replica in order and delivers their verdicts.
 
     Args:
-        wake: Schedules a driver iteration.
         index: The last entry that was applied before this start.
 
     Attributes:
@@ -70,42 +58,26 @@ class Applier:
         start_fsync: Called periodically while a large event is written to the event log.
     """
 
-    def __init__(
-        self,
-        lifetime: Lifetime,
-        settings: ReplicaSettings,
-        clock: HybridClock,
-        wall_clock: WallClock,
-        clock_watch: ClockSkewMonitor,
-        log: RaftLog,
-        events: EventLog,
-        machine: StateMachine,
-        consensus: Consensus,
-        membership: Membership,
-        forwarder: Forwarder,
-        queue: ProposalQueue,
-        wake: Callable[[], None],
-        index: int,
-    ) -> None:
-        self._lifetime = lifetime
-        self._loop = lifetime.loop
-        self._settings = settings
-        self._clock = clock
-        self._wall_clock = wall_clock
-        self._clock_watch = clock_watch
-        self._log = log
-        self._events = events
-        self._machine = machine
-        self._consensus = consensus
-        self._membership = membership
-        self._forwarder = forwarder
-        self._queue = queue
-        self._wake = wake
+    def __init__(self, core: Core, index: int) -> None:
+        self._lifetime = core.lifetime
+        self._loop = core.lifetime.loop
+        self._settings = core.settings
+        self._clock = core.clock
+        self._wall_clock = core.environment.clock
+        self._clock_watch = core.clock_watch
+        self._log = core.log
+        self._events = core.events
+        self._machine = core.machine
+        self._consensus = core.consensus
+        self._membership = core.membership
+        self._forwarder = core.forwarder
+        self._queue = core.queue
+        self._wake = core.wake
         self._large: tuple[Iterator[bool], list[Callback | None], Verdict, int] | None = None
         """The large event being published: (remaining parts, callbacks, verdict, transaction id)."""
         self._parts = 0
         self._writing_behind = False
-        self._lead_us = int(settings.commit_lead_ms * 1000)
+        self._lead_us = int(core.settings.commit_lead_ms * 1000)
         self.used_at = -_USED_SECONDS
         self.index = index
         self.term = 0

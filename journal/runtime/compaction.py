@@ -13,20 +13,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from journal.adjudication.state_machine import StateMachine
 from journal.configuration import Configuration
-from journal.environment import Disk
 from journal.errors import NodeFatal
-from journal.log.event_log import EventLog
 from journal.log.event_segments import EventCut, RetentionPoint
-from journal.log.raft_log import RaftLog
 from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
 from journal.pacing import OTHERS_SHARE
-from journal.raft.consensus import Consensus
-from journal.raft.membership import Membership
 from journal.runtime.applier import Applier
-from journal.runtime.lifecycle import Lifetime
-from journal.settings import ReplicaSettings
+from journal.runtime.core import Core
 
 WINDOWS_KEPT = 3
 """Number of adjudication windows of events that are always retained, in log time.
@@ -45,32 +38,20 @@ class LogCompactor:
         on_log_changed: Called when entries may have been dropped, which changes the log's membership entries.
     """
 
-    def __init__(
-        self,
-        lifetime: Lifetime,
-        settings: ReplicaSettings,
-        disk: Disk,
-        log: RaftLog,
-        events: EventLog,
-        machine: StateMachine,
-        consensus: Consensus,
-        membership: Membership,
-        applier: Applier,
-        on_log_changed: Callable[[], None],
-    ) -> None:
-        self._lifetime = lifetime
-        self._loop = lifetime.loop
-        self._settings = settings
-        self._disk = disk
-        self._log = log
-        self._events = events
-        self._machine = machine
-        self._consensus = consensus
-        self._membership = membership
+    def __init__(self, core: Core, applier: Applier, on_log_changed: Callable[[], None]) -> None:
+        self._lifetime = core.lifetime
+        self._loop = core.lifetime.loop
+        self._settings = core.settings
+        self._disk = core.environment.disk
+        self._log = core.log
+        self._events = core.events
+        self._machine = core.machine
+        self._consensus = core.consensus
+        self._membership = core.membership
         self._applier = applier
         self._on_log_changed = on_log_changed
         self._synced_at = self._loop.time()
-        self._in_thread = log.file.fileno() >= 0
+        self._in_thread = core.log.file.fileno() >= 0
         self._busy = False
         self._lock = asyncio.Lock()
 

@@ -22,17 +22,11 @@ from collections.abc import Callable
 from journal.environment import Synchronizer
 from journal.errors import NodeFatal
 from journal.histogram import Histogram
-from journal.log.raft_log import RaftLog
 from journal.proposals.group_commit import GroupCommit, Wait
-from journal.proposals.queue import ProposalQueue
 from journal.raft.commit_notification import CommitNotification
-from journal.raft.consensus import Consensus
-from journal.raft.forwarding import Forwarder
-from journal.raft.leadership_transfer import Transfer
-from journal.raft.membership import Membership
-from journal.raft.transport import PeerTransport
 from journal.runtime.applier import Applier
 from journal.runtime.compaction import LogCompactor
+from journal.runtime.core import Core
 from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members
 from journal.runtime.proposer import Proposer
@@ -61,21 +55,6 @@ class Driver:
         synchronizations: Histogram of fsync latencies.
     """
 
-    _log: RaftLog
-    synchronizer: Synchronizer
-    _transport: PeerTransport
-    _consensus: Consensus
-    _membership: Membership
-    _notification: CommitNotification
-    _transfer: Transfer
-    _forwarder: Forwarder
-    _queue: ProposalQueue
-    _applier: Applier
-    _reads: Reads
-    _members: Members
-    _proposer: Proposer
-    _keeper: LogCompactor
-
     def __init__(self, lifetime: Lifetime, settings: ReplicaSettings, monotonic: Callable[[], float]) -> None:
         self._lifetime = lifetime
         self._loop = lifetime.loop
@@ -95,16 +74,9 @@ class Driver:
 
     def drive(
         self,
-        *,
-        log: RaftLog,
+        core: Core,
         synchronizer: Synchronizer,
-        transport: PeerTransport,
-        consensus: Consensus,
-        membership: Membership,
         notification: CommitNotification,
-        transfer: Transfer,
-        forwarder: Forwarder,
-        queue: ProposalQueue,
         applier: Applier,
         reads: Reads,
         members: Members,
@@ -112,15 +84,15 @@ class Driver:
         keeper: LogCompactor,
     ) -> None:
         """Attach the components to drive. The first call of `on_timer` starts the loop."""
-        self._log = log
+        self._log = core.log
         self.synchronizer = synchronizer
-        self._transport = transport
-        self._consensus = consensus
-        self._membership = membership
+        self._transport = core.transport
+        self._consensus = core.consensus
+        self._membership = core.membership
         self._notification = notification
-        self._transfer = transfer
-        self._forwarder = forwarder
-        self._queue = queue
+        self._transfer = core.transfer
+        self._forwarder = core.forwarder
+        self._queue = core.queue
         self._applier = applier
         self._reads = reads
         self._members = members

@@ -7,12 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
-from journal.adjudication.state_machine import StateMachine
-from journal.clock import HybridClock
 from journal.configuration import Peer
-from journal.environment import Environment
 from journal.errors import NodeFatal
 from journal.event import Event, Outcome, Verdict
 from journal.feeds.base_transfer import (
@@ -34,20 +31,13 @@ from journal.feeds.catch_up import (
     write_mark,
 )
 from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRefused, FeedServer
-from journal.log.event_log import EventLog
-from journal.log.raft_log import RaftLog
-from journal.raft.consensus import Consensus
-from journal.raft.forwarding import Forwarder
-from journal.raft.membership import Membership
 from journal.raft.messages import Behind
-from journal.raft.transport import PeerTransport
 from journal.runtime.applier import Applier
 from journal.runtime.compaction import LogCompactor
-from journal.runtime.lifecycle import Lifetime
+from journal.runtime.core import Core
 from journal.runtime.members import Members
 from journal.runtime.reads import Reads
 from journal.runtime.recovery import adjudicator_for
-from journal.settings import ReplicaSettings
 
 
 class Feeds:
@@ -57,7 +47,6 @@ class Feeds:
 
     Args:
         tls: Context for connecting to peers, or None for plain TCP.
-        wake: Schedules a driver iteration.
 
     Attributes:
         events: The event log.
@@ -66,44 +55,39 @@ class Feeds:
 
     def __init__(
         self,
-        lifetime: Lifetime,
-        settings: ReplicaSettings,
-        environment: Environment,
-        clock: HybridClock,
-        log: RaftLog,
-        events: EventLog,
-        machine: StateMachine,
-        transport: PeerTransport,
-        consensus: Consensus,
-        membership: Membership,
-        forwarder: Forwarder,
+        core: Core,
         applier: Applier,
         reads: Reads,
         members: Members,
         keeper: LogCompactor,
         tls: ssl.SSLContext | None,
-        wake: Callable[[], None],
     ) -> None:
-        self._lifetime = lifetime
-        self._settings = settings
-        self._environment = environment
-        self._clock = clock
-        self._log = log
-        self._machine = machine
-        self._transport = transport
-        self._consensus = consensus
-        self._membership = membership
-        self._forwarder = forwarder
+        self._lifetime = core.lifetime
+        self._settings = core.settings
+        self._environment = core.environment
+        self._clock = core.clock
+        self._log = core.log
+        self._machine = core.machine
+        self._transport = core.transport
+        self._consensus = core.consensus
+        self._membership = core.membership
+        self._forwarder = core.forwarder
+        self._wake = core.wake
         self._applier = applier
         self._members = members
         self._keeper = keeper
         self._tls = tls
-        self._wake = wake
         self._joins = False
         self._task: asyncio.Task[None] | None = None
-        self.events = events
+        self.events = core.events
         self.server = FeedServer(
-            environment, events, machine, membership, reads.closed, lambda: consensus.is_leader, self.cut
+            core.environment,
+            core.events,
+            core.machine,
+            core.membership,
+            reads.closed,
+            lambda: core.consensus.is_leader,
+            self.cut,
         )
 
     # ---- serving feeds ----------------------------------------------------------------------------------------------

@@ -6,24 +6,18 @@ The configuration itself and the rules for changing it are in `journal.raft.memb
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from journal.configuration import Added, Change, Configuration, Member, changed, encode_configuration
-from journal.environment import Environment
 from journal.errors import MemberRemoved, NodeFatal
 from journal.event import Outcome, Verdict
-from journal.log.raft_log import RaftLog
 from journal.proposals.pending import Callback, Waiting
-from journal.proposals.queue import ProposalQueue
-from journal.raft.consensus import Consensus
 from journal.raft.identity import Identities, replaced_directory_message
-from journal.raft.leadership_transfer import Transfer, TransferCallback
-from journal.raft.membership import Membership
+from journal.raft.leadership_transfer import TransferCallback
 from journal.raft.replication import Timing
-from journal.raft.transport import OwnMembership, PeerTransport, TurnedAway
+from journal.raft.transport import OwnMembership, TurnedAway
 from journal.runtime.applier import Applier
-from journal.runtime.lifecycle import Lifetime
+from journal.runtime.core import Core
 from journal.settings import ReplicaSettings
 
 logger = logging.getLogger(__name__)
@@ -50,41 +44,25 @@ def timing_of(settings: ReplicaSettings, *, is_alone: bool) -> Timing:
 class Members:
     """Runs membership changes and checks peer identities for one replica.
 
-    Args:
-        wake: Schedules a driver iteration.
-
     Attributes:
         identities: The data directory identity of each member.
         tick_seconds: Interval of the driver's periodic timer.
     """
 
-    def __init__(
-        self,
-        lifetime: Lifetime,
-        settings: ReplicaSettings,
-        environment: Environment,
-        log: RaftLog,
-        transport: PeerTransport,
-        consensus: Consensus,
-        membership: Membership,
-        transfer: Transfer,
-        queue: ProposalQueue,
-        applier: Applier,
-        wake: Callable[[], None],
-    ) -> None:
-        self._lifetime = lifetime
-        self._settings = settings
-        self._log = log
-        self._transport = transport
-        self._consensus = consensus
-        self._membership = membership
-        self._transfer = transfer
-        self._queue = queue
+    def __init__(self, core: Core, applier: Applier) -> None:
+        self._lifetime = core.lifetime
+        self._settings = core.settings
+        self._log = core.log
+        self._transport = core.transport
+        self._consensus = core.consensus
+        self._membership = core.membership
+        self._transfer = core.transfer
+        self._queue = core.queue
         self._applier = applier
-        self._wake = wake
+        self._wake = core.wake
         self._change: _Change | None = None
         self._turned_away: dict[str, TurnedAway] = {}
-        self.identities = Identities(environment.disk, settings.directory, environment.clock.wall_us())
+        self.identities = Identities(core.environment.disk, core.settings.directory, core.environment.clock.wall_us())
         self.tick_seconds = 0.0
         self.retime()
 

@@ -11,24 +11,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterable, Callable, Iterable
+from collections.abc import AsyncIterable, Iterable
 
 import msgspec
 
-from journal.adjudication.state_machine import StateMachine
-from journal.clock import HybridClock
 from journal.event import Fragment, Outcome, Proposal, Verdict, encode_block, encode_fragment, encode_proposal
 from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback, Waiting
-from journal.proposals.queue import ProposalQueue
-from journal.raft.consensus import Consensus
-from journal.raft.forwarding import Forwarder, Refusals, unpack
-from journal.raft.leadership_transfer import Transfer
+from journal.raft.forwarding import Refusals, unpack
 from journal.raft.messages import Forward
-from journal.raft.transport import PeerTransport
 from journal.runtime.applier import Applier
-from journal.runtime.lifecycle import Lifetime
-from journal.settings import ReplicaSettings
+from journal.runtime.core import Core
 
 logger = logging.getLogger(__name__)
 
@@ -39,40 +32,23 @@ _FRAGMENTS_NUMBER_BYTES_MAX = 8
 
 
 class Proposer:
-    """The entry point for the proposals of one replica, both local and forwarded.
+    """The entry point for the proposals of one replica, both local and forwarded."""
 
-    Args:
-        wake: Schedules a driver iteration.
-    """
-
-    def __init__(
-        self,
-        lifetime: Lifetime,
-        settings: ReplicaSettings,
-        clock: HybridClock,
-        machine: StateMachine,
-        transport: PeerTransport,
-        consensus: Consensus,
-        transfer: Transfer,
-        forwarder: Forwarder,
-        queue: ProposalQueue,
-        applier: Applier,
-        wake: Callable[[], None],
-    ) -> None:
-        self._lifetime = lifetime
-        self._loop = lifetime.loop
-        self._settings = settings
-        self._clock = clock
-        self._machine = machine
-        self._transport = transport
-        self._consensus = consensus
-        self._transfer = transfer
-        self._forwarder = forwarder
-        self._queue = queue
+    def __init__(self, core: Core, applier: Applier) -> None:
+        self._lifetime = core.lifetime
+        self._loop = core.lifetime.loop
+        self._settings = core.settings
+        self._clock = core.clock
+        self._machine = core.machine
+        self._transport = core.transport
+        self._consensus = core.consensus
+        self._transfer = core.transfer
+        self._forwarder = core.forwarder
+        self._queue = core.queue
         self._applier = applier
-        self._wake = wake
-        self._refusals = Refusals(self._loop, transport.post, queue.fairness.decided)
-        self._contended = queue.fairness.contended
+        self._wake = core.wake
+        self._refusals = Refusals(self._loop, core.transport.post, core.queue.fairness.decided)
+        self._contended = core.queue.fairness.contended
         self._silent_ticks = 0
         self._is_cut_off = False
 

@@ -8,31 +8,17 @@ See `journal.reads.barriers` and `journal.reads.closed_timestamp`, respectively.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from journal.adjudication.state_machine import StateMachine
-from journal.clock import HybridClock
-from journal.environment import Environment
 from journal.event import Outcome, Verdict
 from journal.histogram import Histogram
-from journal.log.raft_log import RaftLog
-from journal.raft.consensus import Consensus
-from journal.raft.membership import Membership
 from journal.raft.messages import Closed
-from journal.raft.transport import PeerTransport
 from journal.reads.barriers import ReadBarriers, ReadCallback
-from journal.reads.clock_skew import ClockSkewMonitor
 from journal.reads.closed_timestamp import ClosedTimestamp
 from journal.runtime.applier import Applier
-from journal.runtime.lifecycle import Lifetime
-from journal.settings import ReplicaSettings
+from journal.runtime.core import Core
 
 
 class Reads:
     """Tells readers on one replica when its state is recent enough, and publishes closed timestamps as leader.
-
-    Args:
-        wake: Schedules a driver iteration.
 
     Attributes:
         barriers: Handles strong reads, both local ones and ReadIndex requests from peers.
@@ -42,45 +28,31 @@ class Reads:
             clock. Events that are applied together give one sample, for the newest.
     """
 
-    def __init__(
-        self,
-        lifetime: Lifetime,
-        settings: ReplicaSettings,
-        environment: Environment,
-        clock: HybridClock,
-        clock_watch: ClockSkewMonitor,
-        log: RaftLog,
-        machine: StateMachine,
-        transport: PeerTransport,
-        consensus: Consensus,
-        membership: Membership,
-        applier: Applier,
-        wake: Callable[[], None],
-    ) -> None:
-        self._lifetime = lifetime
-        self._settings = settings
-        self._clock = clock
-        self._clock_error = environment.clock_error
-        self._wall_us = environment.clock.wall_us
-        self._seen_us = machine.frontier.commit_ts
+    def __init__(self, core: Core, applier: Applier) -> None:
+        self._lifetime = core.lifetime
+        self._settings = core.settings
+        self._clock = core.clock
+        self._clock_error = core.environment.clock_error
+        self._wall_us = core.environment.clock.wall_us
+        self._seen_us = core.machine.frontier.commit_ts
         self.lag = Histogram()
-        self._log = log
-        self._machine = machine
-        self._transport = transport
-        self._consensus = consensus
-        self._membership = membership
+        self._log = core.log
+        self._machine = core.machine
+        self._transport = core.transport
+        self._consensus = core.consensus
+        self._membership = core.membership
         self._applier = applier
-        self.clock_watch = clock_watch
-        self.closed = ClosedTimestamp(lifetime.loop, lambda: applier.index)
+        self.clock_watch = core.clock_watch
+        self.closed = ClosedTimestamp(core.lifetime.loop, lambda: applier.index)
         self.barriers = ReadBarriers(
-            lifetime.loop,
-            environment.clock,
-            consensus,
-            transport.post,
+            core.lifetime.loop,
+            core.environment.clock,
+            core.consensus,
+            core.transport.post,
             target=self._target,
             applied=lambda: applier.index,
-            wake=wake,
-            timeout_seconds=settings.read_timeout_seconds,
+            wake=core.wake,
+            timeout_seconds=core.settings.read_timeout_seconds,
         )
 
     # ---- strong reads -----------------------------------------------------------------------------------------------

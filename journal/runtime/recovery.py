@@ -66,8 +66,8 @@ def recover(disk: Disk, settings: ReplicaSettings) -> Recovered:
     applied = max(snapshot.raft_index, events.raft_index)
     mark = read_mark(disk, directory)
     is_empty = not applied and not log.last_index and mark is CatchUpMarker.NONE
+    machine = StateMachine(events, adjudicator_for(events, settings), lambda index: load_fragment(log, index))
     if mark is not CatchUpMarker.NONE:
-        machine = StateMachine(events, adjudicator_for(events, settings), lambda index: load_fragment(log, index))
         return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
     if applied > max(log.last_index, 0) or log.first_index > applied + 1:
         raise CorruptData(
@@ -75,7 +75,6 @@ def recover(disk: Disk, settings: ReplicaSettings) -> Recovered:
             f"{applied}"
         )
     log.commit_floor = applied
-    machine = StateMachine(events, adjudicator_for(events, settings), lambda index: load_fragment(log, index))
     restage(machine, log, applied)
     return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
 

@@ -34,16 +34,14 @@ from functools import partial
 
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyApplyQueue, EarlyView
-from journal.adjudication.state_machine import Frontier, StateMachine, Subscriber
+from journal.adjudication.state_machine import Frontier, Subscriber
 from journal.clock import HybridClock
 from journal.configuration import Configuration, Peer, founding
 from journal.environment import Environment
 from journal.errors import NodeFatal
 from journal.event import Outcome, Proposal, Verdict
 from journal.feeds.catch_up import CatchUpMarker
-from journal.log.event_log import EventLog
 from journal.log.fsync import synchronizer_for
-from journal.log.raft_log import RaftLog
 from journal.proposals.queue import ProposalQueue
 from journal.proposals.transaction_ids import IdMark, TransactionIds
 from journal.proposals.transaction_status import TransactionStatus, resolve
@@ -70,6 +68,7 @@ from journal.raft.transport import PeerTransport
 from journal.reads.clock_skew import ClockSkewMonitor
 from journal.runtime.applier import Applier
 from journal.runtime.compaction import LogCompactor
+from journal.runtime.core import Core
 from journal.runtime.driver import Driver
 from journal.runtime.feeds import Feeds
 from journal.runtime.lifecycle import Lifetime
@@ -105,26 +104,6 @@ class Replica:
         queue, applier, reads, members, proposer, keeper, feeds, driver: The components in the module docstring.
         propose, submit, propose_large, begin_large: Shortcuts to the methods of `proposer`.
     """
-
-    transaction_ids: TransactionIds
-    log: RaftLog
-    events: EventLog
-    machine: StateMachine
-    transport: PeerTransport
-    consensus: Consensus
-    membership: Membership
-    notification: CommitNotification
-    disks: FsyncLatencies
-    transfer: Transfer
-    forwarder: Forwarder
-    queue: ProposalQueue
-    applier: Applier
-    reads: Reads
-    members: Members
-    proposer: Proposer
-    keeper: LogCompactor
-    feeds: Feeds
-    driver: Driver
 
     def __init__(
         self,
@@ -165,7 +144,6 @@ class Replica:
         joins = (settings.joining and found.is_empty) or found.mark is CatchUpMarker.JOINING
         self._connect(found.snapshot.configuration, joins)
         self._build(found.applied)
-        self._build_maintenance()
         self._wire_callbacks()
         await self.transport.start()
         lifetime.running = True
@@ -242,7 +220,7 @@ class Replica:
         )
 
     def _build(self, applied: int) -> None:
-        """Create the components for proposing, applying, reading and membership, in dependency order."""
+        """Create the other components in dependency order, and attach them to the driver."""
         environment, settings, lifetime, clock = self.environment, self.settings, self.lifetime, self.clock
         log, events, machine, wake = self.log, self.events, self.machine, self.driver.wake
         transport, consensus, membership = self.transport, self.consensus, self.membership
@@ -268,95 +246,33 @@ class Replica:
             self.space,
             wake,
         )
-        self.applier = applier = Applier(
+        core = Core(
             lifetime,
             settings,
+            environment,
             clock,
-            environment.clock,
             clock_watch,
             log,
             events,
             machine,
-            consensus,
-            membership,
-            forwarder,
-            queue,
-            wake,
-            applied,
-        )
-        self.reads = Reads(
-            lifetime,
-            settings,
-            environment,
-            clock,
-            clock_watch,
-            log,
-            machine,
             transport,
             consensus,
             membership,
-            applier,
+            transfer,
+            forwarder,
+            queue,
             wake,
         )
-        self.members = Members(
-            lifetime, settings, environment, log, transport, consensus, membership, transfer, queue, applier, wake
-        )
-        self.proposer = proposer = Proposer(
-            lifetime, settings, clock, machine, transport, consensus, transfer, forwarder, queue, applier, wake
-        )
+        self.applier = applier = Applier(core, applied)
+        self.reads = reads = Reads(core, applier)
+        self.members = members = Members(core, applier)
+        self.proposer = proposer = Proposer(core, applier)
         self.propose, self.submit = proposer.propose, proposer.submit
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
-
-    def _build_maintenance(self) -> None:
-        """Create the components for compaction and feeds, and attach all components to the driver."""
-        environment, settings, lifetime, log = self.environment, self.settings, self.lifetime, self.log
-        self.keeper = LogCompactor(
-            lifetime,
-            settings,
-            environment.disk,
-            log,
-            self.events,
-            self.machine,
-            self.consensus,
-            self.membership,
-            self.applier,
-            self.members.on_log_changed,
-        )
-        self.feeds = Feeds(
-            lifetime,
-            settings,
-            environment,
-            self.clock,
-            log,
-            self.events,
-            self.machine,
-            self.transport,
-            self.consensus,
-            self.membership,
-            self.forwarder,
-            self.applier,
-            self.reads,
-            self.members,
-            self.keeper,
-            self._client_tls,
-            self.driver.wake,
-        )
-        self.driver.drive(
-            log=log,
-            synchronizer=(environment.synchronizer or synchronizer_for)(lifetime.loop, log.file),
-            transport=self.transport,
-            consensus=self.consensus,
-            membership=self.membership,
-            notification=self.notification,
-            transfer=self.transfer,
-            forwarder=self.forwarder,
-            queue=self.queue,
-            applier=self.applier,
-            reads=self.reads,
-            members=self.members,
-            proposer=self.proposer,
-            keeper=self.keeper,
-        )
+        self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed)
+        self.feeds = Feeds(core, applier, reads, members, keeper, self._client_tls)
+        synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
+        self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper)
 
     def _wire_callbacks(self) -> None:
         """Set the callbacks through which components notify the components that depend on them."""
