@@ -15,7 +15,8 @@ import msgspec
 from deploy.hosts.inventory import DATA_DIRECTORY, Inventory
 from deploy.hosts.remote import Remote, RemoteError
 from deploy.monitoring.diagnostics import DAY_SECONDS, duration_text
-from deploy.monitoring.status import ClusterStatus, NodeStatus
+from deploy.monitoring.status import NodeStatus
+from journal.runtime.report import ClusterStatus
 from storage.ranges.reports import Overview
 
 Answer = TypeVar("Answer")

@@ -14,7 +14,8 @@ from deploy.backup.status_file import BackupRecord, key_warning
 from deploy.data.disk_space import DISK_FREE_MIN, is_low
 
 if TYPE_CHECKING:
-    from deploy.monitoring.status import ClusterStatus, MemberStatus, NodeStatus
+    from deploy.monitoring.status import NodeStatus
+    from journal.runtime.report import ClusterStatus, MemberStatus
     from storage.ranges.reports import Overview
 
 DISK_MS_MAX = 25

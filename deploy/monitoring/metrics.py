@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from frontend.services.node_state import Services
     from frontend.services.usage import Totals
     from journal.runtime.replica import Replica
-    from journal.runtime.report import MemberReport
+    from journal.runtime.report import MemberStatus
     from storage.ranges.placer import Placer
     from storage.ranges.remote_store import RemoteStore
     from storage.ranges.reports import NodeOverview
@@ -246,12 +246,12 @@ def _ranges(node: Node) -> Labelled:
     return Counter(str(sum(one.state in ("serving", "leaving") for one in each.replicas)) for each in ranges)
 
 
-def _members(value: Callable[[MemberReport], float | None]) -> Callable[[Node], Labelled]:
+def _members(value: Callable[[MemberStatus], float | None]) -> Callable[[Node], Labelled]:
     """Build a metric callback that returns one value per cluster member, as seen from this node."""
 
     def values(node: Node) -> Labelled:
         members = node.replica.report().members if node.config.node.members and node.config.node.is_member else ()
-        found = {each.member.name: value(each) for each in members}
+        found = {each.name: value(each) for each in members}
         return {name: number for name, number in found.items() if number is not None}
 
     return values
@@ -490,13 +490,13 @@ METRICS: tuple[Metric, ...] = (
         "boreal_member_connected",
         "1 if this node can send to the member. Not reported by a single node, or for a disconnected non-voting "
         "member such as an idle gateway.",
-        _members(lambda report: report.connected or (0 if report.member.voter else None)),
+        _members(lambda report: report.connected or (0 if report.voter else None)),
         labels=("member",),
     ),
     gauge(
         "boreal_member_entries_behind",
         "Journal entries that the member has not yet acknowledged. Only the leader reports this.",
-        _members(lambda report: report.entries_behind if report.connected or report.member.voter else None),
+        _members(lambda report: report.entries_behind if report.connected or report.voter else None),
         labels=("member",),
     ),
     gauge(

@@ -13,76 +13,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from journal.runtime.report import ReplicaReport
+from journal.runtime.report import ClusterStatus, MemberStatus
 from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
-
-
-class MemberStatus(msgspec.Struct, kw_only=True):
-    """One member, as seen by the reporting node.
-
-    Attributes:
-        role: `leader`, `follower`, `witness`, or `learner` (non-voting).
-        connected: Whether the reporting node can send to the member.
-        entries_behind, heard_ms_ago: The member's lag and the age of its last message. Only the leader knows them.
-        clock_offset_us: How far the member's clock is ahead of the reporting node's, within ± `clock_offset_error_us`.
-            None if unknown.
-        disk_ms: The member's recent fsync latency. None if unknown.
-        is_disk_full: Whether only the member's reserve of disk space is left.
-        region: The member's region label. Empty if unknown.
-        runs_sql: Whether the member is known to have the tables and to serve SQL.
-    """
-
-    name: str
-    host: str
-    port: int
-    role: str
-    witness: bool
-    voter: bool
-    connected: bool
-    entries_behind: int | None
-    heard_ms_ago: float | None
-    clock_offset_us: int | None = None
-    clock_offset_error_us: int | None = None
-    disk_ms: float | None = None
-    region: str = ""
-    is_disk_full: bool = False
-    runs_sql: bool = False
-
-
-class ClusterStatus(msgspec.Struct, kw_only=True):
-    """The state of Raft and of the journal, as seen by one member.
-
-    Attributes:
-        leader: The leader's name, or None if unknown.
-        last_index, committed_index, applied_index: The last Raft entry appended, known to be committed, and applied.
-        lease_ms: Remaining duration of the leader lease. None unless this node leads a cluster of several members.
-        closed_us: The closed timestamp: this node will publish no further commit at or before it.
-        closed_lag_ms: How far the closed timestamp is behind the clock. None if there is none yet.
-        clock_error_us: Error bound of this host's clock. None if unknown.
-        clock_trusted: Whether the other members' clocks confirm that bound.
-        clock_distrusted: Whether comparison with the other members showed this node's clock to be wrong. A clock that
-            has not been compared is neither trusted nor distrusted.
-    """
-
-    cluster: str
-    leader: str | None
-    term: int
-    has_majority: bool
-    catching_up: bool
-    last_index: int
-    committed_index: int
-    applied_index: int
-    lease_ms: float | None
-    closed_us: int
-    closed_lag_ms: float | None
-    clock_error_us: int | None
-    clock_trusted: bool
-    read_path: str | None
-    members: list[MemberStatus]
-    clock_distrusted: bool = False
 
 
 class GatewayStatus(msgspec.Struct):
@@ -169,48 +104,6 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     stateless_gateways: list[GatewayStatus] = []
 
 
-def cluster_status(
-    report: ReplicaReport, *, cluster: str, now_us: int, has_majority: bool, read_path: str | None
-) -> ClusterStatus:
-    """Build the cluster status from the replica's report."""
-    members = [
-        MemberStatus(
-            name=each.member.name,
-            host=each.member.host,
-            port=each.member.port,
-            role=_role(each.member.name == report.leader, each.member.voter, each.member.witness),
-            witness=each.member.witness,
-            voter=each.member.voter,
-            connected=each.connected,
-            entries_behind=each.entries_behind,
-            heard_ms_ago=each.heard_ms_ago,
-            clock_offset_us=each.clock_offset.offset_us if each.clock_offset else None,
-            clock_offset_error_us=each.clock_offset.error_us if each.clock_offset else None,
-            disk_ms=None if each.disk_seconds is None else round(each.disk_seconds * 1000, 1),
-            region=each.region,
-            is_disk_full=each.is_disk_full,
-        )
-        for each in report.members
-    ]
-    return ClusterStatus(
-        cluster=cluster,
-        leader=report.leader,
-        term=report.term,
-        has_majority=has_majority,
-        catching_up=report.is_catching_up,
-        last_index=report.last_index,
-        committed_index=report.committed_index,
-        applied_index=report.applied_index,
-        lease_ms=report.lease_ms,
-        closed_us=report.closed_us,
-        closed_lag_ms=round((now_us - report.closed_us) / 1000, 1) if report.closed_us else None,
-        clock_error_us=report.clock_error_us,
-        clock_trusted=report.clock_trusted,
-        read_path=read_path,
-        members=members,
-    )
-
-
 def utc_text(commit_ts: int) -> str:
     """Format a commit timestamp (µs since the Unix epoch) as UTC text. Return "" for 0."""
     return f"{datetime.fromtimestamp(commit_ts / 1e6, UTC):%Y-%m-%d %H:%M:%S} UTC" if commit_ts else ""
@@ -246,14 +139,6 @@ def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 1
             return msgspec.json.decode(response.read(), type=NodeStatus)
     except http.client.HTTPException as error:
         raise ValueError("the URL is invalid, or the response is not HTTP") from error
-
-
-def _role(leads: bool, voter: bool, witness: bool) -> str:
-    if leads:
-        return "leader"
-    if not voter:
-        return "learner"
-    return "witness" if witness else "follower"
 
 
 RANGES_SHOWN = 20

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from deploy.data.view_consumer import WRITE_BEHIND_SECONDS
-from deploy.monitoring.status import ClusterStatus, NodeStatus
+from deploy.monitoring.status import NodeStatus
 from deploy.node.context import naming
 from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
 from frontend.stream.retention import ask_needed_us
@@ -21,6 +21,7 @@ from journal.raft.listener import PeerListener
 from journal.remote.channel import Endpoint, Kind, Result
 from journal.remote.client import JournalClient
 from journal.remote.messages import TRANSACTION_ID
+from journal.runtime.report import ClusterStatus
 from storage.ranges.read_requests import OVERVIEW
 from storage.ranges.reports import Overview
 from storage.ranges.system_view import fetch_system_keys

@@ -8,20 +8,21 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from deploy.monitoring.status import ClusterStatus
 from deploy.node.context import NodeContext
 from deploy.node.readiness import Readiness
 from journal.remote.channel import Kind
+from journal.runtime.report import ClusterStatus
 from storage.maintenance import maintain
 from storage.store import NEWEST
 
 if TYPE_CHECKING:
-    from deploy.monitoring.status import ClusterStatus, NodeStatus
+    from deploy.monitoring.status import NodeStatus
     from journal.errors import CorruptData
     from journal.event import Verdict, Write
     from journal.reads.barriers import ReadCallback
     from journal.remote.channel import Endpoint
     from journal.runtime.lifecycle import Lifetime
+    from journal.runtime.report import ClusterStatus
     from storage.ranges.placer import Placer
     from storage.ranges.reports import Overview
     from storage.view import StorageView

@@ -24,7 +24,7 @@ from deploy.data.retention import Limits, Retention
 from deploy.data.space_recovery import SpaceRecovery
 from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
 from deploy.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
-from deploy.monitoring.status import ClusterStatus, NodeStatus, cluster_status, utc_text
+from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.context import HOUR_US, naming
 from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
 from deploy.node.strong_reads import ReplicaReads
@@ -125,7 +125,7 @@ class Member(JournalPart):
         endpoint = self.endpoint = context.open_endpoint()
         self.gateway_services = GatewayServices(replica, endpoint)
         serve_system_keys(endpoint, view)
-        endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(self._cluster_status()))
+        endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(replica.report(has_majority=self.has_joined)))
         limits = PlacementLimits(
             config.ranges.range_bytes_max, config.ranges.range_replicas, config.ranges.replica_lost_seconds
         )
@@ -268,26 +268,9 @@ class Member(JournalPart):
             status.waiting_for = f"{DISK_SPACE}, and has stopped following the leader"
         elif not readiness.has_majority:
             status.waiting_for = f"a majority of the members: {readiness.reason or 'no answer'}"
-        report = replica.report()
-        if report.turned_away_by:
-            status.waiting_for = (
-                f"{', '.join(report.turned_away_by)} to accept {status.name} as a member (it may have been removed)"
-            )
-        status.cluster = self._cluster_status()
-
-    def _cluster_status(self) -> ClusterStatus:
-        node, replica = self.config.node, self.replica
-        cluster = cluster_status(
-            replica.report(),
-            cluster=node.peer_cluster,
-            now_us=self.context.environment.clock.wall_us(),
-            has_majority=self.readiness is not None and self.readiness.has_majority,
-            read_path=None,
-        )
-        cluster.clock_distrusted = replica.reads.clock_watch.distrusted
-        for each in cluster.members:
-            each.runs_sql = node.runs_sql if each.name == node.name else replica.transport.has_gateway_at(each.name)
-        return cluster
+        if names := replica.members.turned_away_by:
+            status.waiting_for = f"{', '.join(names)} to accept {status.name} as a member (it may have been removed)"
+        status.cluster = replica.report(has_majority=self.has_joined)
 
 
 def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:

@@ -36,7 +36,7 @@ from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
 from journal.clock import HybridClock
-from journal.configuration import Configuration, Peer, founding
+from journal.configuration import Configuration, Member, Peer, founding
 from journal.environment import Environment
 from journal.errors import NodeFatal
 from journal.event import Outcome, Proposal, Verdict
@@ -76,7 +76,7 @@ from journal.runtime.members import Members, timing_of
 from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
 from journal.runtime.recovery import Recovered, load_fragment, recover
-from journal.runtime.report import MemberReport, ReplicaReport
+from journal.runtime.report import ClusterStatus, MemberStatus, role_of
 from journal.settings import ReplicaSettings as ReplicaSettings
 
 logger = logging.getLogger(__name__)
@@ -439,50 +439,50 @@ class Replica:
         self.transport.run_before_next_tick(seal)
         return await sealed
 
-    def report(self) -> ReplicaReport:
-        """Return a status report for operators. On the leader it includes the other members' replication state."""
-        consensus, transport, now = self.consensus, self.transport, self.environment.clock.monotonic()
-        leads, reads = self.is_leader, self.reads
-        members = []
-        for member in self.membership.configuration.members:
-            is_self = member.name == self.name
-            heard = transport.acknowledged.get(member.name) if leads and not is_self else None
-            members.append(
-                MemberReport(
-                    member,
-                    connected=is_self or transport.is_connected(member.name),
-                    entries_behind=None
-                    if not leads
-                    else 0
-                    if is_self
-                    else self.log.last_index - consensus.matched_index(member.name),
-                    heard_ms_ago=None if heard is None else round((now - heard) * 1000, 1),
-                    clock_offset=reads.clock_watch.offset(member.name),
-                    disk_seconds=self.disks.seconds(member.name),
-                    region=transport.region if is_self else transport.region_of(member.name),
-                    is_disk_full=self.space.is_full(member.name),
-                )
-            )
-        has_lease_end = leads and not self.membership.is_alone
-        return ReplicaReport(
-            name=self.name,
+    def report(self, *, has_majority: bool = False) -> ClusterStatus:
+        """Return the status for operators. Only the caller's readiness probe can tell `has_majority`."""
+        consensus, reads, clock = self.consensus, self.reads, self.environment.clock
+        has_lease_end = self.is_leader and not self.membership.is_alone
+        return ClusterStatus(
+            cluster=self.settings.cluster,
             leader=consensus.leader_name,
             term=consensus.raftCurrentTerm,
-            is_leader=leads,
-            has_lease=self.lifetime.running and consensus.has_lease,
-            lease_ms=max(0.0, round((consensus.lease_end() - now) * 1000, 1)) if has_lease_end else None,
-            is_voter=consensus.is_voter,
-            is_catching_up=self.applier.is_suspended,
+            has_majority=has_majority,
+            catching_up=self.applier.is_suspended,
             last_index=self.log.last_index,
             committed_index=consensus.committed_index,
             applied_index=self.applier.index,
-            position=self.frontier.position,
-            commit_ts=self.frontier.commit_ts,
+            lease_ms=max(0.0, round((consensus.lease_end() - clock.monotonic()) * 1000, 1)) if has_lease_end else None,
             closed_us=reads.closed_us,
+            closed_lag_ms=round((clock.wall_us() - reads.closed_us) / 1000, 1) if reads.closed_us else None,
             clock_error_us=reads.clock_error_us,
             clock_trusted=reads.clock_trusted,
-            members=tuple(members),
-            turned_away_by=tuple(self.members.turned_away_by),
+            read_path=None,
+            members=[self._member_status(member) for member in self.membership.configuration.members],
+            clock_distrusted=reads.clock_watch.distrusted,
+        )
+
+    def _member_status(self, member: Member) -> MemberStatus:
+        name, transport, is_self = member.name, self.transport, member.name == self.name
+        behind = 0 if is_self else self.log.last_index - self.consensus.matched_index(name)
+        heard = transport.acknowledged.get(name) if self.is_leader and not is_self else None
+        offset, disk_seconds = self.reads.clock_watch.offset(name), self.disks.seconds(name)
+        return MemberStatus(
+            name=name,
+            host=member.host,
+            port=member.port,
+            role=role_of(member, self.leader_name),
+            witness=member.witness,
+            voter=member.voter,
+            connected=is_self or transport.is_connected(name),
+            entries_behind=behind if self.is_leader else None,
+            heard_ms_ago=None if heard is None else round((self.environment.clock.monotonic() - heard) * 1000, 1),
+            clock_offset_us=offset.offset_us if offset else None,
+            clock_offset_error_us=offset.error_us if offset else None,
+            disk_ms=None if disk_seconds is None else round(disk_seconds * 1000, 1),
+            region=transport.region if is_self else transport.region_of(name),
+            is_disk_full=self.space.is_full(name),
+            runs_sql=transport.has_gateway if is_self else transport.has_gateway_at(name),
         )
 
     # ---- non-Raft messages ------------------------------------------------------------------------------------------

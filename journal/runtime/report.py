@@ -2,67 +2,80 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import msgspec
 
 from journal.configuration import Member
-from journal.reads.clock_skew import ClockOffset
 
 
-@dataclass(frozen=True)
-class MemberReport:
-    """The status of one member, as seen by this replica.
+class MemberStatus(msgspec.Struct, kw_only=True):
+    """One member, as seen by the reporting node.
 
     Attributes:
-        connected: Whether this node can send to the member.
-        entries_behind: Number of the leader's entries that the member is not known to have; None on a follower.
-        heard_ms_ago: Age of the newest heartbeat that the member has acknowledged; None on a follower, or if it has
-            acknowledged none.
-        clock_offset: Offset of the member's clock from this node's; None if unknown.
-        disk_seconds: The member's fsync latency; None if unknown.
-        is_disk_full: Whether the member has reported that only its reserve of disk space is left.
-        region: The member's region label; empty if it has not connected since this node started.
-    """
-
-    member: Member
-    connected: bool
-    entries_behind: int | None
-    heard_ms_ago: float | None
-    clock_offset: ClockOffset | None = None
-    disk_seconds: float | None = None
-    region: str = ""
-    is_disk_full: bool = False
-
-
-@dataclass(frozen=True)
-class ReplicaReport:
-    """The status of one replica.
-
-    Attributes:
-        leader: The leader's name, or None if unknown.
-        lease_ms: Remaining duration of the leader lease; None unless this node leads a cluster of several members.
-        last_index, committed_index, applied_index: The last Raft entry appended, known to be committed, and applied.
-        position, commit_ts: Position and commit timestamp of the last event published on this node.
-        closed_us: This node will publish no further event at or below this timestamp.
-        turned_away_by: Peers that have rejected this node as a non-member and have applied more of the log than it has.
-        clock_error_us: Error bound of this host's clock; None if unknown.
-        clock_trusted: Whether the other members' clocks confirm that bound (`journal.reads.clock_skew`).
+        role: `leader`, `follower`, `witness`, or `learner` (non-voting).
+        connected: Whether the reporting node can send to the member.
+        entries_behind, heard_ms_ago: The member's lag and the age of its last message. Only the leader knows them.
+        clock_offset_us: How far the member's clock is ahead of the reporting node's, within ± `clock_offset_error_us`.
+            None if unknown.
+        disk_ms: The member's recent fsync latency. None if unknown.
+        is_disk_full: Whether only the member's reserve of disk space is left.
+        region: The member's region label. Empty if unknown.
+        runs_sql: Whether the member is known to have the tables and to serve SQL.
     """
 
     name: str
+    host: str
+    port: int
+    role: str
+    witness: bool
+    voter: bool
+    connected: bool
+    entries_behind: int | None
+    heard_ms_ago: float | None
+    clock_offset_us: int | None = None
+    clock_offset_error_us: int | None = None
+    disk_ms: float | None = None
+    region: str = ""
+    is_disk_full: bool = False
+    runs_sql: bool = False
+
+
+class ClusterStatus(msgspec.Struct, kw_only=True):
+    """The state of Raft and of the journal, as seen by one member.
+
+    Attributes:
+        leader: The leader's name, or None if unknown.
+        last_index, committed_index, applied_index: The last Raft entry appended, known to be committed, and applied.
+        lease_ms: Remaining duration of the leader lease. None unless this node leads a cluster of several members.
+        closed_us: The closed timestamp: this node will publish no further commit at or before it.
+        closed_lag_ms: How far the closed timestamp is behind the clock. None if there is none yet.
+        clock_error_us: Error bound of this host's clock. None if unknown.
+        clock_trusted: Whether the other members' clocks confirm that bound.
+        clock_distrusted: Whether comparison with the other members showed this node's clock to be wrong. A clock that
+            has not been compared is neither trusted nor distrusted.
+    """
+
+    cluster: str
     leader: str | None
     term: int
-    is_leader: bool
-    has_lease: bool
-    lease_ms: float | None
-    is_voter: bool
-    is_catching_up: bool
+    has_majority: bool
+    catching_up: bool
     last_index: int
     committed_index: int
     applied_index: int
-    position: int
-    commit_ts: int
+    lease_ms: float | None
     closed_us: int
+    closed_lag_ms: float | None
     clock_error_us: int | None
-    members: tuple[MemberReport, ...]
-    turned_away_by: tuple[str, ...] = ()
-    clock_trusted: bool = False
+    clock_trusted: bool
+    read_path: str | None
+    members: list[MemberStatus]
+    clock_distrusted: bool = False
+
+
+def role_of(member: Member, leader: str | None) -> str:
+    """Return a member's `MemberStatus.role`, given the leader's name."""
+    if member.name == leader:
+        return "leader"
+    if not member.voter:
+        return "learner"
+    return "witness" if member.witness else "follower"

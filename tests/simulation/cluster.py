@@ -172,10 +172,10 @@ class SimulatedNode:
             return "is down" if self.process is None else "starts"
         report = replica.report()
         return (
-            f"{'leads' if report.is_leader else 'follows ' + str(report.leader)}, term {report.term}, entries to "
+            f"{'leads' if replica.is_leader else 'follows ' + str(report.leader)}, term {report.term}, entries to "
             f"{report.last_index}, committed {report.committed_index}, applied {report.applied_index}, position "
-            f"{report.position}, {'a voter' if report.is_voter else 'no voter'} of "
-            f"{[member.member.name for member in report.members]}{', catching up' if report.is_catching_up else ''}"
+            f"{replica.frontier.position}, {'a voter' if replica.consensus.is_voter else 'no voter'} of "
+            f"{[member.name for member in report.members]}{', catching up' if report.catching_up else ''}"
         )
 
     @property

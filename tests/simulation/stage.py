@@ -152,7 +152,9 @@ class Stage:
 
         def leaders() -> list[SimulatedNode]:
             return [
-                node for node in self.others(other_than) if node.up and node.replica and node.replica.report().has_lease
+                node
+                for node in self.others(other_than)
+                if node.up and node.replica and node.replica.is_leader and node.replica.consensus.has_lease
             ]
 
         await self._until(lambda: bool(leaders()), "no leader")

@@ -60,9 +60,9 @@ def test_slow_follower_does_not_delay_other_clients(seed: int) -> None:
         assert max(await commits(stage, leader, 10)) < SLOW_SECONDS
         assert await stage.leader() is leader
         assert leader.replica is not None
-        (told,) = [each for each in leader.replica.report().members if each.member.name == slow.name]
-        assert told.disk_seconds is not None
-        assert told.disk_seconds > 0.05
+        (told,) = [each for each in leader.replica.report().members if each.name == slow.name]
+        assert told.disk_ms is not None
+        assert told.disk_ms > 50
         await stage.end()
 
     play(story, seed)

@@ -17,8 +17,9 @@ import pytest
 from deploy.certificates import certificate_expiry_times, make_authority, make_node
 from deploy.config import Config
 from deploy.monitoring.diagnostics import REFUSED_PER_MINUTE_MAX, problems_of
-from deploy.monitoring.status import MemberStatus, NodeStatus, fetch_status
+from deploy.monitoring.status import NodeStatus, fetch_status
 from deploy.sandbox.faults import FaultSettings, write_faults
+from journal.runtime.report import MemberStatus
 from tests.deploy.monitoring.test_status import status
 from tests.server import Server
 

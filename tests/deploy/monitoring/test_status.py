@@ -5,38 +5,49 @@ Method: build a replica report by hand, round-trip its JSON, and print its table
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 import pytest
 
-from deploy.monitoring.status import NodeStatus, cluster_status, render
+from deploy.monitoring.status import NodeStatus, render
 from deploy.text_tables import show, table
 from journal.configuration import Member
 from journal.reads.clock_skew import ClockOffset
-from journal.runtime.report import MemberReport, ReplicaReport
+from journal.runtime.report import ClusterStatus, MemberStatus, role_of
+from tests.journal.cluster import Cluster, three
 
 NOW_US = 1_800_000_000_000_000
-REPORT = ReplicaReport(
-    name="n1",
+
+
+def member_status(member: Member, connected: bool, behind: int, heard: float | None, **more: Any) -> MemberStatus:
+    more |= {name: getattr(member, name) for name in ("name", "host", "port", "witness", "voter")}
+    return MemberStatus(
+        role=role_of(member, "n1"), connected=connected, entries_behind=behind, heard_ms_ago=heard, **more
+    )
+
+
+REPORT = ClusterStatus(
+    cluster="c",
+    has_majority=True,
+    read_path="local",
+    closed_lag_ms=40.0,
+    clock_trusted=False,
     leader="n1",
     term=7,
-    is_leader=True,
-    has_lease=True,
     lease_ms=391.5,
-    is_voter=True,
-    is_catching_up=False,
+    catching_up=False,
     last_index=120,
     committed_index=118,
     applied_index=117,
-    position=99,
-    commit_ts=NOW_US - 5000,
     closed_us=NOW_US - 40_000,
     clock_error_us=None,
-    members=(
-        MemberReport(Member("n1", "10.0.0.1", 7433), True, 0, None),
-        MemberReport(Member("n2", "10.0.0.2", 7433), True, 2, 12.5, ClockOffset(300, 40, None, None)),
-        MemberReport(Member("n3", "10.0.0.3", 7433, True, True), False, 120, None),
-        MemberReport(Member("n4", "10.0.0.4", 7433, False), True, 1, 3.5),
-    ),
+    members=[
+        member_status(Member("n1", "10.0.0.1", 7433), True, 0, None),
+        member_status(Member("n2", "10.0.0.2", 7433), True, 2, 12.5, clock_offset_us=300, clock_offset_error_us=40),
+        member_status(Member("n3", "10.0.0.3", 7433, True, True), False, 120, None),
+        member_status(Member("n4", "10.0.0.4", 7433, False), True, 1, 3.5),
+    ],
 )
 
 
@@ -57,7 +68,7 @@ def status(has_majority: bool = True) -> NodeStatus:
         uptime_seconds=1.5,
         resident_bytes=1,
         waiting_for="" if has_majority else "a majority of the members",
-        cluster=cluster_status(REPORT, cluster="c", now_us=NOW_US, has_majority=has_majority, read_path="local"),
+        cluster=msgspec.structs.replace(REPORT, has_majority=has_majority),
     )
 
 
@@ -81,6 +92,25 @@ def test_json() -> None:
         ("n4", "learner", 1),
     ]
     assert msgspec.json.decode(msgspec.json.encode(status()), type=NodeStatus) == status()
+
+
+def test_a_replica_reports_its_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work(cluster: Cluster) -> None:
+        await cluster.commit(1)
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        with monkeypatch.context() as patch:
+            patch.setattr(leader.environment.clock, "wall_us", lambda: NOW_US)
+            patch.setattr(leader.reads.closed, "closed_us", NOW_US - 40_000)
+            patch.setattr(leader.reads.clock_watch, "offset", lambda name: ClockOffset(300, 40, None, None))
+            report = leader.report(has_majority=True)
+        assert (report.leader, report.has_majority, report.closed_lag_ms) == (leader.name, True, 40.0)
+        assert report.last_index >= report.committed_index >= report.applied_index > 1
+        assert sorted(each.role for each in report.members) == ["follower", "follower", "leader"]
+        assert {(each.clock_offset_us, each.clock_offset_error_us) for each in report.members} == {(300, 40)}
+        assert None not in [report.lease_ms, *(each.entries_behind for each in report.members)]
+        assert {follower.report().lease_ms, *(each.entries_behind for each in follower.report().members)} == {None}
+
+    three(work)
 
 
 def test_tables(capsys: pytest.CaptureFixture[str]) -> None:

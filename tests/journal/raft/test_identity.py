@@ -264,9 +264,9 @@ def test_outdated_rejections_do_not_stop_a_member() -> None:
         one, other = (each for each in ("node-0", "node-1", "node-2") if each != replica.name)
         for name in (one, other):
             replica.members.on_turned_away(name, TurnedAway(1, "old"))
-        assert replica.report().turned_away_by == ()
+        assert replica.members.turned_away_by == []
         replica.members.on_turned_away(one, TurnedAway(1000, "new"))
-        assert replica.report().turned_away_by == (one,)
+        assert replica.members.turned_away_by == [one]
         await asyncio.sleep(0.1)
         assert not replica.lifetime.failed.done()
 
