@@ -6,14 +6,20 @@ import heapq
 import struct
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from journal.event import Event
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.messages import ERASED_PREFIXES, ERASURE_KEY
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, timestamp_of
+from storage.encoding.versions import (
+    DIRECT_LOAD_SUFFIX,
+    SENTINEL,
+    inverted,
+    stored_between,
+    timestamp_of,
+)
 from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import owned_prefixes
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
@@ -33,7 +39,8 @@ def contents(
     """
     suffix = inverted(view.frontier.commit_ts if snapshot is None else snapshot)
     database = view.written_database()
-    for stored, value in heapq.merge(_present(database, bounds.low), version_archive.versions(database, bounds.low)):
+    present = stored_between(database, max(bounds.low, keys.prefix(1, 0)), SENTINEL)
+    for stored, value in heapq.merge(present, version_archive.versions(database, bounds.low)):
         if stored >= bounds.high:
             return
         committed = _as_committed(view, stored)
@@ -50,16 +57,6 @@ def _as_committed(view: StorageView, stored: bytes) -> bytes:
         return stored
     commit_ts = view.store.direct_loads.get(stored[: keys.PREFIX_LENGTH])
     return stored[:-8] + inverted(_MAXIMUM if commit_ts is None else commit_ts)  # None: not committed
-
-
-def _present(database: Any, low: bytes) -> Iterator[tuple[bytes, bytes]]:
-    last = max(low, keys.prefix(1, 0))
-    for stored, value in database.items(from_key=last):
-        if stored == SENTINEL:
-            return
-        last = stored
-        yield stored, value
-    raise damage(database, last)
 
 
 class Difference(NamedTuple):

@@ -48,7 +48,7 @@ from journal.value_chunks import ChunkAssembler
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
-from storage.encoding.versions import SENTINEL, damage, write_batch
+from storage.encoding.versions import SENTINEL, stored_under, write_batch
 from storage.fork_pin import ForkPin
 from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import CATALOG_PREFIX, CatalogHistory
@@ -183,7 +183,7 @@ class StorageView:
                 wanted = "all keys" if bounds == ALL_KEYS else Bounds(*bounds)
                 raise CorruptData(f"it has only the keys {self.bounds}, but {wanted} are needed")
             _put_sentinel(database)
-            counts = _stored_row_counts(database)
+            counts = list(stored_under(database, COUNTS_PREFIX))
             is_uncounted = not counts and self.frontier.position > 0 and not seed  # from a release without row counts
             self._row_counts = RowCounts(counts)
             self.layers = StagedWrites(database, self.files.options, self.is_known)
@@ -565,15 +565,6 @@ def _put_sentinel(database: Any) -> None:
         batch = WriteBatch(raw_mode=True)
         batch.put(SENTINEL, b"end")
         write_batch(database, batch)
-
-
-def _stored_row_counts(database: Any) -> list[tuple[bytes, bytes]]:
-    found: list[tuple[bytes, bytes]] = []
-    for stored, value in database.items(from_key=COUNTS_PREFIX):
-        if not stored.startswith(COUNTS_PREFIX):
-            return found
-        found.append((stored, value))
-    raise damage(database, COUNTS_PREFIX)
 
 
 class _UpToDate:

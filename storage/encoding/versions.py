@@ -8,6 +8,7 @@ inverted(snapshot). An empty value is a tombstone.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -63,6 +64,21 @@ def damage(database: Any, stored: bytes) -> DamagedView:
         iterator.next()
     check(iterator, database)
     return DamagedView(f"view {database.path()}: a scan ended in {stored[:6].hex()}, before the end of the view")
+
+
+def stored_between(database: Any, low: bytes, high: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield (stored key, value) for low <= stored key < high. Raise DamagedView if the data ends before `high`."""
+    stored = low
+    for stored, value in database.items(from_key=low):
+        if stored >= high:
+            return
+        yield stored, value
+    raise damage(database, stored)
+
+
+def stored_under(database: Any, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Return `stored_between` for the keys that begin with `prefix`."""
+    return stored_between(database, prefix, keys.successor(prefix))
 
 
 def check(iterator: Any, database: Any) -> None:

@@ -23,7 +23,7 @@ from storage.catalog.objects import (
     decode_object,
 )
 from storage.encoding import keys
-from storage.encoding.versions import damage, inverted, timestamp_of
+from storage.encoding.versions import inverted, stored_under, timestamp_of
 from storage.mvcc.garbage import dropped_record
 from storage.mvcc.row_counts import RowCounts
 from storage.mvcc.store import VersionedStore
@@ -85,11 +85,8 @@ class CatalogHistory:
         found: dict[int, CatalogObject | None] = {}
         version = 0
         suffix = inverted(snapshot)
-        high = keys.successor(CATALOG_PREFIX)
         last = b""
-        for stored, value in self._view.written_database().items(from_key=CATALOG_PREFIX):
-            if stored >= high:
-                break
+        for stored, value in stored_under(self._view.written_database(), CATALOG_PREFIX):
             key = stored[:-8]
             if key == last or stored[-8:] < suffix:
                 continue
@@ -98,8 +95,6 @@ class CatalogHistory:
             version = max(version, commit_ts)
             oid = int.from_bytes(key[keys.PREFIX_LENGTH :], "big")
             found[oid] = _with_version(decode_object(value), commit_ts) if value else None
-        else:
-            raise damage(self._view.written_database(), last or CATALOG_PREFIX)
         return first_catalogs().replace(found, version).at(version) if found else first_catalogs(self._first_locale)
 
     def catalogs_at(self, snapshot: int) -> Catalogs:
@@ -142,13 +137,10 @@ class CatalogHistory:
     def _next_catalog_change(self, snapshot: int) -> int:
         """Return the commit timestamp of the first catalog change after `snapshot`. One must exist."""
         change = self.newest.version
-        high = keys.successor(CATALOG_PREFIX)
-        for stored, _ in self._view.written_database().items(from_key=CATALOG_PREFIX):
-            if stored >= high:
-                return change
+        for stored, _ in stored_under(self._view.written_database(), CATALOG_PREFIX):
             if snapshot < (commit_ts := timestamp_of(stored)) < change:
                 change = commit_ts
-        raise damage(self._view.written_database(), CATALOG_PREFIX)
+        return change
 
     def has_prefix(self, prefix: bytes) -> bool:
         """Check whether the newest catalogs have a table or index with this key prefix."""

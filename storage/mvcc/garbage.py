@@ -21,7 +21,15 @@ import msgspec
 from rocksdict import WriteBatch
 
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, timestamp_of, write_batch
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    VERSION_LENGTH,
+    damage,
+    inverted,
+    stored_between,
+    timestamp_of,
+    write_batch,
+)
 from storage.mvcc import version_archive
 from storage.mvcc.logical_sizes import Sizes, VersionBytes
 from storage.mvcc.row_counts import RowCounts, record_key
@@ -192,12 +200,7 @@ class GarbageCollector:
 
     def _queued(self, queue: bytes, horizon: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records that were added to a queue before the commit timestamp `horizon`."""
-        high = queue + _U64.pack(max(0, horizon))
-        for stored, value in self._database.items(from_key=queue):
-            if stored >= high:
-                return
-            yield stored, value
-        raise damage(self._database, queue)
+        return stored_between(self._database, queue, queue + _U64.pack(max(0, horizon)))
 
     def _collect_dropped(self, prefix: bytes, batch: WriteBatch) -> None:
         """Delete everything under the key prefix of a storage id or of one index."""

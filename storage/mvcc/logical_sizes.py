@@ -27,7 +27,15 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table
 from storage.encoding import keys
 from storage.encoding.keys import PREFIX_LENGTH
-from storage.encoding.versions import SENTINEL, VERSION_LENGTH, damage, inverted, newest_version, write_batch
+from storage.encoding.versions import (
+    SENTINEL,
+    VERSION_LENGTH,
+    inverted,
+    newest_version,
+    stored_between,
+    stored_under,
+    write_batch,
+)
 from storage.mvcc.scans import StagedLayer
 
 SIZES_PREFIX = keys.prefix(0, 11)
@@ -72,11 +80,8 @@ class VersionBytes:
         self.by_prefix: dict[bytes, int] = {}
         self.is_current = all(database.get(key) == database.get(STAMPS_PREFIX + key) for key in stamped)
         self._measured: tuple[int, Sizes] = (-1, {})  # the last logical sizes, and their commit timestamp
-        for stored, value in database.items(from_key=SIZES_PREFIX):
-            if not stored.startswith(SIZES_PREFIX):
-                return
+        for stored, value in stored_under(database, SIZES_PREFIX):
             self.by_prefix[stored[PREFIX_LENGTH:]] = int.from_bytes(value, signed=True)
-        raise damage(database, SIZES_PREFIX)
 
     def begin(self, staged: Sizes) -> None:
         """Start counting an event that is applied in parts, with the totals that its transaction has `staged`."""
@@ -135,13 +140,9 @@ class VersionBytes:
         """
         database, suffix = self._database, inverted(commit_ts)
         found: defaultdict[bytes, int] = defaultdict(int)
-        for stored, value in database.items(from_key=_FIRST_USER_PREFIX):
-            if stored == SENTINEL:
-                break
+        for stored, value in stored_between(database, _FIRST_USER_PREFIX, SENTINEL):
             if value and stored[-VERSION_LENGTH:] >= suffix:
                 found[stored[:PREFIX_LENGTH]] += len(stored) - VERSION_LENGTH + len(value) + _VERSION
-        else:
-            raise damage(database, _FIRST_USER_PREFIX)
         batch = WriteBatch(raw_mode=True)
         self.forget(b"", batch)
         self._changes, self.is_current = found, True

@@ -43,7 +43,15 @@ from journal.event import Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, write_batch
+from storage.encoding.versions import (
+    DIRECT_LOAD_SUFFIX,
+    SENTINEL,
+    damage,
+    inverted,
+    key_of,
+    stored_under,
+    write_batch,
+)
 from storage.mvcc.logical_sizes import Sizes, add_bytes, total_of
 from storage.mvcc.row_counts import tally_of, tally_of_kinds
 from storage.mvcc.scans import StagedLayer
@@ -422,9 +430,7 @@ class StagedWrites:
         """
         delete_unfinished(self._database)
         batch = WriteBatch(raw_mode=True)
-        for stored, value in self._database.items(from_key=DIRECT_LOADS_PREFIX):
-            if not stored.startswith(DIRECT_LOADS_PREFIX):
-                break
+        for stored, value in stored_under(self._database, DIRECT_LOADS_PREFIX):
             place = stored[len(DIRECT_LOADS_PREFIX) :]
             commit_ts = _U64.unpack(value)[0]
             if commit_ts == _UNPUBLISHED:
@@ -434,9 +440,7 @@ class StagedWrites:
                 self.store.direct_loads[place] = commit_ts
         write_batch(self._database, batch)
         published: list[StagedLayer] = []
-        for stored, prefix in self._database.items(from_key=PUBLISHED_PREFIX):
-            if not stored.startswith(PUBLISHED_PREFIX):
-                break
+        for stored, prefix in stored_under(self._database, PUBLISHED_PREFIX):
             commit_ts = _U64.unpack_from(stored, keys.PREFIX_LENGTH)[0]
             published.insert(0, StagedLayer(self._database, prefix, commit_ts))
         self.store.layers = (*published, *self.store.layers)

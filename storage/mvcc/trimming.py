@@ -19,7 +19,14 @@ from rocksdict import WriteBatch
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
-from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, write_batch
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    VERSION_LENGTH,
+    inverted,
+    stored_between,
+    stored_under,
+    write_batch,
+)
 from storage.mvcc.logical_sizes import VersionBytes, total_of
 from storage.mvcc.row_counts import RowCounts
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
@@ -66,9 +73,7 @@ def _count(database: Any, low: bytes, high: bytes, commit_ts: int) -> Generator[
     """Return the number of live keys with low <= key < high, and the total of their versions."""
     suffix, last = inverted(commit_ts), b""
     rows = versions = size = 0
-    for number, (stored, value) in enumerate(database.items(from_key=low), 1):
-        if stored >= high:
-            return rows, total_of(versions, size)
+    for number, (stored, value) in enumerate(stored_between(database, low, high), 1):
         if stored[-VERSION_LENGTH:] >= suffix:
             key = stored[:-VERSION_LENGTH]
             if value:
@@ -78,7 +83,7 @@ def _count(database: Any, low: bytes, high: bytes, commit_ts: int) -> Generator[
             last = key
         if number % KEYS_PER_STEP == 0:
             yield
-    raise damage(database, last or low)
+    return rows, total_of(versions, size)
 
 
 def trim_queue(database: Any, bounds: Bounds) -> Iterator[None]:
@@ -88,10 +93,7 @@ def trim_queue(database: Any, bounds: Bounds) -> Iterator[None]:
     """
     low, high = bounds
     batch, done = WriteBatch(raw_mode=True), 0
-    for stored, value in database.items(from_key=QUEUE_PREFIX):
-        if not stored.startswith(QUEUE_PREFIX):
-            write_batch(database, batch)
-            return
+    for stored, value in stored_under(database, QUEUE_PREFIX):
         queued = decode_keys(value)
         kept = [key for key in queued if low <= key < high or key.startswith(_CATALOG_PREFIX)]
         if not kept:
@@ -103,4 +105,4 @@ def trim_queue(database: Any, bounds: Bounds) -> Iterator[None]:
             write_batch(database, batch)
             batch, done = WriteBatch(raw_mode=True), 0
             yield
-    raise damage(database, QUEUE_PREFIX)
+    write_batch(database, batch)

@@ -24,7 +24,14 @@ from typing import Any
 
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, key_of
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    VERSION_LENGTH,
+    damage,
+    inverted,
+    key_of,
+    stored_between,
+)
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
 
 RECORD_KEY = keys.prefix(0, 6)
@@ -102,11 +109,5 @@ def _find_superseded(database: Any, superseding: list[bytes]) -> dict[bytes, byt
 
 def versions(database: Any, low: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
     """Yield every archived version from the key `low` on as (original stored key, value), in key order."""
-    length = len(ARCHIVE_PREFIX)
-    last = ARCHIVE_PREFIX
-    for stored, value in database.items(from_key=ARCHIVE_PREFIX + low):
-        if not stored.startswith(ARCHIVE_PREFIX):
-            return
-        last = stored
-        yield stored[length:], value
-    raise damage(database, last)
+    for stored, value in stored_between(database, ARCHIVE_PREFIX + low, keys.successor(ARCHIVE_PREFIX)):
+        yield stored[len(ARCHIVE_PREFIX) :], value

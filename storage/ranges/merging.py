@@ -22,7 +22,7 @@ from journal.errors import CorruptData
 from journal.event import Event
 from storage.comparison import apply_all, contents
 from storage.encoding.bounds import Bounds
-from storage.encoding.versions import write_batch
+from storage.encoding.versions import stored_under, write_batch
 from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY, with_queue
 from storage.ranges.range_map import END_KEY, range_name
 from storage.view import META_KEY, Frontier, StorageView
@@ -78,7 +78,4 @@ def _write(view: StorageView, records: Iterator[tuple[bytes, bytes]]) -> None:
 def _dropped(view: StorageView) -> Iterator[tuple[bytes, bytes]]:
     """Yield the records that queue dropped tables and indexes for deletion."""
     for queue in (DROPPED_PREFIX, DROPPED_INDEXES_PREFIX):
-        for stored, prefix in view.written_database().items(from_key=queue):
-            if not stored.startswith(queue):
-                break
-            yield stored, prefix
+        yield from stored_under(view.written_database(), queue)

@@ -10,8 +10,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Generator, Iterator
 
-from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage
+from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, stored_under
 from storage.view import StorageView
 
 KEYS_PER_STEP = 1500
@@ -59,9 +58,5 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
 
 def _versions(view: StorageView, prefix: bytes) -> Iterator[tuple[bytes, int]]:
     """Yield (key, size) for each version of a table or index that is not archived."""
-    database, high = view.written_database(), keys.successor(prefix)
-    for stored, value in database.items(from_key=prefix):
-        if stored >= high:
-            return
+    for stored, value in stored_under(view.written_database(), prefix):
         yield stored[:-VERSION_LENGTH], len(stored) - VERSION_LENGTH + len(value) if value else 0
-    raise damage(database, prefix)
