@@ -5,7 +5,6 @@ from __future__ import annotations
 import heapq
 import struct
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 from journal.event import Event
@@ -163,13 +162,6 @@ def _merged(
         else:
             yield ours[0], ours[1], theirs[1]
             ours, theirs = next(left_iterator, None), next(right_iterator, None)
-
-
-def replay(events: Iterable[Event], path: Path, *, chunk: int = 500) -> StorageView:
-    """Build a new storage view at `path` by replaying `events`."""
-    view = StorageView(path)
-    apply_all(view, events, chunk=chunk)
-    return view
 
 
 def apply_all(view: StorageView, events: Iterable[Event], *, chunk: int = 500) -> None:

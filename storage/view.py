@@ -221,11 +221,6 @@ class StorageView:
         elif self.frontier.format not in _FORMATS_READ:
             raise CorruptData(f"it has format {self.frontier.format!r}, but this release expects {FORMAT!r}")
 
-    @classmethod
-    def discard(cls, path: Path) -> None:
-        """Delete the directory of a storage view, so that it is rebuilt by replay."""
-        shutil.rmtree(path, ignore_errors=False)
-
     def written_database(self) -> Any:
         """Write all buffered events to RocksDB and return its handle. Raises NodeFatal if the write fails."""
         if self._waiting:

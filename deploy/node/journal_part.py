@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from journal.reads.barriers import ReadCallback
     from journal.remote.channel import Endpoint
     from journal.runtime.lifecycle import Lifetime
-    from journal.runtime.report import ClusterStatus
     from storage.ranges.placer import Placer
     from storage.ranges.reports import Overview
     from storage.view import StorageView

@@ -50,15 +50,13 @@ class StagedTransaction:
         "relations",
         "replay_from",
         "sent_at",
-        "snapshot",
         "summaries",
         "summaries_bytes",
         "txid",
     )
 
-    def __init__(self, txid: int, snapshot: int, load: FragmentLoader) -> None:
+    def __init__(self, txid: int, load: FragmentLoader) -> None:
         self.txid = txid
-        self.snapshot = snapshot
         self.sent_at = 0
         self.indices: list[int] = []
         self.replay_from = 0
@@ -173,7 +171,7 @@ class Staging:
         """Add a fragment, in log order. Return its transaction, or None if it is out of sequence and ignored."""
         staged = self._transactions.get(fragment.txid)
         if staged is None:
-            staged = StagedTransaction(fragment.txid, fragment.snapshot, self._load)
+            staged = StagedTransaction(fragment.txid, self._load)
             self._transactions[fragment.txid] = staged
         keeps_keys = staged.keys_count + fragment.keys_count <= self._keys_max and self.bytes_count < TOUCHES_BYTES_MAX
         writes = decode_writes(fragment.packed) if keeps_keys else None

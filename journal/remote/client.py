@@ -228,11 +228,6 @@ class JournalClient:
         """Return the position and commit timestamp of the last event delivered to the subscriber."""
         return self._follower.frontier
 
-    @property
-    def is_publishing(self) -> bool:
-        """Check whether some but not all parts of a large event have been received."""
-        return self._follower.is_publishing
-
     async def reached(self, position: int) -> None:
         """Wait until the event at `position` has been delivered to the subscriber.
 

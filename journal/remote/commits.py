@@ -116,7 +116,7 @@ class Commits:
         return await self._begin_large(header, status).run(header, chunks)
 
     def _begin_large(self, header: Proposal, status: Status) -> LargeTransaction:
-        sender = _FragmentSender(self, header, status)
+        sender = _FragmentSender(self, header.txid, status)
         return LargeTransaction(
             sender, header.txid, header.snapshot, status.transaction_bytes_max, status.bulk_keys_max
         )
@@ -191,11 +191,11 @@ class _FragmentSender:
     One request is in flight at a time, which keeps the fragments in order, while those of the next are prepared.
     """
 
-    def __init__(self, commits: Commits, header: Proposal, status: Status) -> None:
+    def __init__(self, commits: Commits, txid: int, status: Status) -> None:
         self._commits = commits
-        self._txid = header.txid
+        self._txid = txid
         self._bulk_keys_max = status.bulk_keys_max
-        self._staged = StagedTransaction(header.txid, header.snapshot, _not_kept)
+        self._staged = StagedTransaction(txid, _not_kept)
         self._queued: list[Fragment] = []
         self._is_sending = self._is_abandoned = False
         self._answered = asyncio.Event()

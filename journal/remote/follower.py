@@ -102,11 +102,6 @@ class Follower:
         self.resume()
 
     @property
-    def is_publishing(self) -> bool:
-        """Check whether some but not all parts of a large event have been received."""
-        return self._part > 0
-
-    @property
     def channel(self) -> Channel | None:
         """Return the channel to the current member, if that is ready and known to have the subscriber's history.
 

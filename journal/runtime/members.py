@@ -66,11 +66,6 @@ class Members:
         self.tick_seconds = 0.0
         self.retime()
 
-    @property
-    def configuration(self) -> Configuration:
-        """Return the current cluster configuration."""
-        return self._membership.configuration
-
     def on_log_changed(self) -> None:
         """Restore Raft log entries that were deleted without a conflict, and switch to the newest configuration.
 

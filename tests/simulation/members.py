@@ -132,7 +132,7 @@ class Operator:
 def _is_done(leader: Replica, change: Change, name: str) -> bool:
     if leader.members.change_refusal:
         return False
-    known = leader.members.configuration.member(name)
+    known = leader.membership.configuration.member(name)
     if change is Change.REMOVE:
         return known is None
     return known is not None and (change is Change.ADD or known.voter)

@@ -8,10 +8,10 @@ from pathlib import Path
 from time import perf_counter
 
 from journal.event import Event
-from storage.comparison import replay
 from storage.encoding import keys
 from storage.encoding.rows import encode_row, row_decoder
 from storage.view import StorageView
+from tests.storage.replaying import replay
 
 ROWS = 200_000
 READS = 50_000

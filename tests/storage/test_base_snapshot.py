@@ -16,10 +16,11 @@ import pytest
 
 from journal.event import Event, WriteKind
 from storage.base_snapshot import advance, open_base, rebuild, restore
-from storage.comparison import apply_all, compare, contents, replay
+from storage.comparison import apply_all, compare, contents
 from storage.encoding import keys
 from storage.encoding.versions import DamagedView
 from storage.view import StorageView
+from tests.storage.replaying import replay
 from tests.storage.test_view import KEYS, catalog_event, event, table_record
 
 LARGE = 6

@@ -15,12 +15,13 @@ import pytest
 from journal.adjudication import early_apply
 from journal.event import LockStrength, Outcome, Proposal, Write
 from journal.runtime.replica import Replica, ReplicaSettings
-from storage.comparison import compare, replay
+from storage.comparison import compare
 from storage.encoding import keys
 from storage.mvcc import staged_writes
 from storage.view import StorageView
 from tests.journal.cluster import run, simulated
 from tests.journal.simulated import SimulatedDisk
+from tests.storage.replaying import replay
 
 PREFIX = keys.prefix(1000, 0)
 ROWS = 400

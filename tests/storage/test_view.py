@@ -23,12 +23,13 @@ from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, WriteKind
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import PUBLIC_OID, Column, Index, KeyPart, Table, encode_object
-from storage.comparison import compare, contents, replay
+from storage.comparison import compare, contents
 from storage.encoding import keys
 from storage.encoding.versions import inverted
 from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.store import VersionedStore
 from storage.view import META_KEY, StorageView
+from tests.storage.replaying import replay
 
 PREFIX = keys.prefix(1000, 0)
 KEYS = [PREFIX + bytes([number]) for number in range(6)]

@@ -196,7 +196,7 @@ def fragment_of(proposal: Proposal, number: int, writes: list[Write], locks: lis
 def staged_of(proposal: Proposal, *, keeps_keys: bool = True) -> tuple[Proposal, StagedTransaction]:
     """Return the same transaction as (header, staged), with two writes per fragment and its locks last."""
     fragments: list[Fragment] = []
-    staged = StagedTransaction(proposal.txid, proposal.snapshot, fragments.__getitem__)
+    staged = StagedTransaction(proposal.txid, fragments.__getitem__)
     for start in range(0, len(proposal.writes), 2):
         fragments.append(fragment_of(proposal, len(fragments), proposal.writes[start : start + 2], []))
     if proposal.locks:

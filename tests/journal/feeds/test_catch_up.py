@@ -278,11 +278,11 @@ def test_a_new_member_joins_is_promoted_and_the_old_one_removed(compacted: bool)
         early = await change(leader, Change.PROMOTE, member_of(cluster, 3))
         assert "has not caught up" in early.reason
         assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
-        assert not leader.members.configuration.member("node-3").voter  # type: ignore[union-attr]
+        assert not leader.membership.configuration.member("node-3").voter  # type: ignore[union-attr]
         await cluster.commit(100)
         await asyncio.wait_for(reached(joining, 41), 5)
         assert (await change(leader, Change.PROMOTE, member_of(cluster, 3))).committed
-        assert leader.members.configuration.voters == ["node-0", "node-1", "node-2", "node-3"]
+        assert leader.membership.configuration.voters == ["node-0", "node-1", "node-2", "node-3"]
         refused = await change(leader, Change.REMOVE, member_of(cluster, cluster.number_of(leader)))
         assert "transfer the leadership" in refused.reason
         leaving = next(number for number in range(3) if cluster.replicas[number] is not leader)
@@ -303,7 +303,7 @@ def test_a_new_member_joins_is_promoted_and_the_old_one_removed(compacted: bool)
             await cluster.start(number)
         last = await cluster.commit(103)
         await cluster.agree(last.position)
-        names = [sorted(replica.members.configuration.voters) for replica in cluster.replicas.values()]
+        names = [sorted(replica.membership.configuration.voters) for replica in cluster.replicas.values()]
         assert names == [sorted({f"node-{number}" for number in range(4)} - {f"node-{leaving}"})] * 3
         await cluster.stop()
 
@@ -382,7 +382,7 @@ def test_uncommitted_membership_change_is_reverted_with_its_entry() -> None:
         cluster.partition(number)
         pending = asyncio.ensure_future(change(leader, Change.ADD, Member("node-9", "127.0.0.1", 1)))
         await asyncio.sleep(0.05)
-        assert leader.members.configuration.member("node-9") is not None
+        assert leader.membership.configuration.member("node-9") is not None
         del cluster.replicas[number]
         await asyncio.sleep(0.5)
         await cluster.commit(2)
@@ -391,7 +391,7 @@ def test_uncommitted_membership_change_is_reverted_with_its_entry() -> None:
         last = await cluster.commit(3)
         await cluster.agree(last.position)
         assert not (await pending).committed
-        assert leader.members.configuration.member("node-9") is None
+        assert leader.membership.configuration.member("node-9") is None
 
     three(work)
 

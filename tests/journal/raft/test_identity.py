@@ -114,7 +114,7 @@ def test_member_removed_while_down_stops_on_return() -> None:
 
 
 def known(replica: Replica, name: str) -> Member:
-    member = replica.members.configuration.member(name)
+    member = replica.membership.configuration.member(name)
     assert member is not None
     return member
 
@@ -226,12 +226,12 @@ def test_returning_member_accepts_a_leader_that_was_added_meanwhile() -> None:
         await hand_over(cluster, 3)
         assert known(added, "node-3").added[1] > cluster.founders
         back = await cluster.start(away)
-        assert back.members.configuration.member("node-3") is None
+        assert back.membership.configuration.member("node-3") is None
         last = await cluster.commit(3)
         await asyncio.wait_for(reached(back, last.position), 10)
         assert (await cluster.leader()).name == "node-3"
         async with asyncio.timeout(10):  # a feed may deliver events before the configuration entry
-            while back.members.configuration != added.members.configuration:  # noqa: ASYNC110 - no event to wait for
+            while back.membership.configuration != added.membership.configuration:  # noqa: ASYNC110 - no event to wait for
                 await asyncio.sleep(0.01)
         # Once its configuration is current, it rejects non-members.
         assert not back.transport.may_be_added(known(added, "node-3").added)
@@ -324,7 +324,7 @@ def test_immediately_readded_member_has_its_match_index_reset() -> None:
         assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
         assert follower.name in leader.membership._leaving
         added = asyncio.ensure_future(change(leader, Change.ADD, member_of(cluster, number)))
-        while leader.members.configuration.member(follower.name) is None:  # noqa: ASYNC110
+        while leader.membership.configuration.member(follower.name) is None:  # noqa: ASYNC110
             await asyncio.sleep(0)
         assert leader.consensus.matched_index(follower.name) == 0
         assert follower.name not in leader.transport.acknowledged

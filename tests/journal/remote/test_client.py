@@ -309,7 +309,7 @@ def test_past_events_join_the_live_feed_without_a_gap_under_load() -> None:
             found += events
             await asyncio.sleep(0)
         assert found == view.events[3:]
-        assert not client.is_publishing
+        assert not client._follower._part
         writer.cancel()
 
     with_ports(work, **TINY)

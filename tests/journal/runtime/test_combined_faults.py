@@ -201,7 +201,7 @@ def test_a_rolling_replacement_under_load() -> None:
         cluster.replicas[0] = cluster.replicas.pop(3)
         cluster.views[0] = cluster.views[3]
         await storm.check()
-        assert cluster.replicas[0].members.configuration.voters == ["node-3", "node-4", "node-5"]
+        assert cluster.replicas[0].membership.configuration.voters == ["node-3", "node-4", "node-5"]
         await cluster.stop()
 
     run(work())

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from journal.event import Event, Write, WriteKind
 from storage import external_sort
 from storage.catalog.objects import PUBLIC_OID, Column, Index, KeyPart, Table, encode_object
-from storage.comparison import compare, replay
+from storage.comparison import compare
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.rows import encode_row
@@ -34,6 +34,7 @@ from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.store import NEWEST
 from storage.view import StorageView
 from tests.storage.ranges.workload import crash_image, fetch_all
+from tests.storage.replaying import replay
 from tests.storage.test_view import catalog_event, event
 
 COLUMNS = (Column(number=1, name="a", type=25), Column(number=2, name="b", type=25))

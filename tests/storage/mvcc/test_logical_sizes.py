@@ -15,11 +15,12 @@ import pytest
 from journal.event import WriteKind
 from storage.base_snapshot import open_base
 from storage.catalog.objects import DATABASE_OID, encode_object
-from storage.comparison import Difference, compare, replay
+from storage.comparison import Difference, compare
 from storage.encoding import keys
 from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.logical_sizes import SIZES_PREFIX, VersionBytes, finish
 from storage.view import StorageView
+from tests.storage.replaying import replay
 from tests.storage.test_view import KEYS, event, table_record
 
 INSERT, UPDATE = int(WriteKind.INSERT), int(WriteKind.UPDATE)

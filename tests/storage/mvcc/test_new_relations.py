@@ -13,10 +13,11 @@ import msgspec
 import pytest
 
 from journal.event import Event, Write, WriteKind
-from storage.comparison import compare, contents, replay
+from storage.comparison import compare, contents
 from storage.encoding import keys
 from storage.mvcc.staged_writes import DIRECT_LOADS_PREFIX
 from storage.view import StorageView
+from tests.storage.replaying import replay
 from tests.storage.test_view import catalog_event, event, scanned, table_record
 
 TABLE = table_record()

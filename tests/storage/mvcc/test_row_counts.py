@@ -12,10 +12,11 @@ from rocksdict import WriteBatch
 
 from journal.event import WriteKind
 from storage.catalog.objects import encode_object
-from storage.comparison import Difference, compare, replay
+from storage.comparison import Difference, compare
 from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts, record_key, tally_of
 from storage.view import StorageView
+from tests.storage.replaying import replay
 from tests.storage.test_view import KEYS, event, table_record
 
 INSERT, UPDATE, DELETE = int(WriteKind.INSERT), int(WriteKind.UPDATE), int(WriteKind.DELETE)

@@ -20,10 +20,11 @@ from msgspec.structs import replace
 
 from journal.errors import NodeFatal
 from journal.event import Event, Write, WriteKind
-from storage.comparison import compare, replay
+from storage.comparison import compare
 from storage.mvcc import sorted_loads, staged_writes
 from storage.view import StorageView
 from tests.storage.mvcc.test_new_relations import ROWS, TABLE, is_empty, whole
+from tests.storage.replaying import replay
 from tests.storage.test_view import catalog_event, event, scanned
 
 BATCH = 10

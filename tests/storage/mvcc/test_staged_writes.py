@@ -16,11 +16,12 @@ from hypothesis import strategies as st
 
 from journal.event import Event, Write, WriteKind
 from storage.catalog.objects import encode_object
-from storage.comparison import compare, contents, replay
+from storage.comparison import compare, contents
 from storage.mvcc import staged_writes
 from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.version_archive import RECORD_KEY
 from storage.view import StorageView
+from tests.storage.replaying import replay
 from tests.storage.test_view import END, KEYS, PREFIX, event, events_of, model, scanned, table_record
 
 CHANGES = st.dictionaries(st.integers(0, 5), st.sampled_from([b"", b"a", b"b"]), min_size=1, max_size=5)
