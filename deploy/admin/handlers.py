@@ -34,6 +34,7 @@ from deploy.admin.api import (
     RetentionOrder,
 )
 from deploy.data.checkpoints import CheckpointRefused
+from journal.callbacks import result_of
 from journal.configuration import Change, Member
 from journal.event import Outcome, Verdict
 from journal.runtime.replica import Replica
@@ -202,13 +203,7 @@ class AdminHandlers:
         return _answer(f"{verdict.reason}{hint}")
 
     async def _decided(self, order: Callable[[Callable[[Verdict | None], None]], None]) -> Verdict | None:
-        ended: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
-
-        def end(verdict: Verdict | None) -> None:
-            if not ended.done():
-                ended.set_result(verdict)
-
-        order(end)
+        ended = result_of(order)
         try:
             return await asyncio.wait_for(ended, SECONDS_MAX)
         except TimeoutError:

@@ -39,8 +39,8 @@ from deploy.monitoring.status import utc_text
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
 from frontend.services.node_leases import gateway_formats
+from journal.callbacks import result_of
 from journal.errors import CorruptData
-from journal.event import Verdict
 from storage.erasure import RETRY_SECONDS, erase_view, erased_us
 from storage.ranges.range_map import RangeMap
 from storage.view import StorageView
@@ -228,9 +228,7 @@ async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
     """
     replica, view, slots = member.replica, member.view, member.slot_retention
     assert view is not None
-    confirmed: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
-    replica.reads.barrier(confirmed.set_result)
-    if (refusal := await asyncio.shield(confirmed)) is not None:
+    if (refusal := await result_of(replica.reads.barrier)) is not None:
         raise ControlError(f"the state of the cluster is unknown: {refusal.reason}")
     names = [each.name for each in replica.membership.configuration.members]
     names += [*RangeMap.read(view.store, view.snapshot).nodes, *sorted(gateway_formats(view))]

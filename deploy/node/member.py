@@ -29,6 +29,7 @@ from deploy.node.context import HOUR_US, naming
 from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
 from deploy.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
+from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
@@ -229,9 +230,7 @@ class Member(JournalPart):
         """Transfer leadership before shutting down. If no member is suitable, the others elect a leader later."""
         if not self.replica.is_leader or self.replica.membership.is_alone:
             return
-        ended: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
-        self.replica.members.transfer(None, ended.set_result)
-        verdict = await ended
+        verdict: Verdict | None = await result_of(partial(self.replica.members.transfer, None))
         if verdict is not None:
             logger.warning("could not transfer leadership before shutdown: %s", verdict.reason)
 

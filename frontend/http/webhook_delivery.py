@@ -44,10 +44,10 @@ from frontend.stream.webhooks import (
     message_identifier,
     signature,
 )
+from journal.callbacks import result_of
 from journal.errors import NodeFatal
 from journal.event import Proposal, Verdict, Write, WriteKind
 from journal.log.lookup import position_at_lsn
-from journal.remote.channel import resolve_future
 from storage import waiting
 from storage.before_images import HistoryRemoved
 
@@ -305,9 +305,8 @@ class WebhookSender:
             confirmed = max(before.confirmed_lsn, reached) if moves else before.confirmed_lsn
             return msgspec.structs.replace(before, confirmed_lsn=confirmed, definition=encode_webhook(hook))
 
-        decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
-        self._slots.change(self._slot.name, make, partial(resolve_future, decided), also=also)
-        is_written = not isinstance(await decided, SqlError)
+        result: SqlError | Verdict = await result_of(partial(self._slots.change, self._slot.name, make, also=also))
+        is_written = not isinstance(result, SqlError)
         if is_written and moves:
             self._confirmed = max(self._confirmed, reached)
         return is_written
@@ -319,10 +318,8 @@ class WebhookSender:
         state again.
         """
         services = self._services
-        decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
         proposal = Proposal(services.backend.next_transaction_id(), services.view.snapshot, [(key, value, int(kind))])
-        services.backend.journal.propose(proposal, partial(resolve_future, decided))
-        await decided
+        await result_of(partial(services.backend.journal.propose, proposal))
 
 
 def _end_of(part: Part) -> int:

@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_ids import LEASED_NODES, TransactionIds
 from journal.raft.transport import RECORD_FORMAT
-from journal.remote.channel import resolve_future
 from storage.encoding import keys
 from storage.encoding.messages import RANGES_STORAGE_ID
 from storage.store import all_pairs
@@ -208,9 +208,7 @@ class NodeLease:
         raise LeaseLost(f"all {len(LEASED_NODES)} node numbers for stateless gateways are in use")
 
     async def _commit(self, txid: int, number: int, row: LeaseRow) -> Verdict:
-        decided: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
-        self._journal.propose(_change(self._view, txid, number, row), partial(resolve_future, decided))
-        return await decided
+        return await result_of(partial(self._journal.propose, _change(self._view, txid, number, row)))
 
     def wall_us(self) -> int:
         """Return the timestamp for the next id (`TimestampSource`). Hot path: once per writing transaction."""

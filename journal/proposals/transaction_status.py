@@ -29,11 +29,11 @@ from the starting point in time slices, and concurrent requests share the scan (
 
 from __future__ import annotations
 
-import asyncio
 import enum
 from typing import Protocol
 
 from journal.adjudication.state_machine import StateMachine
+from journal.callbacks import result_of
 from journal.clock import HybridClock
 from journal.event import Proposal, Verdict
 from journal.log.event_log import EventLog
@@ -90,7 +90,7 @@ async def resolve(journal: Journal, txid: int) -> TransactionStatus:
     """
     if txid <= 0:
         return TransactionStatus.UNKNOWN  # not a valid transaction id
-    is_current = await _is_current(journal)
+    is_current = await result_of(journal.reads.barrier) is None
     search = _Search(journal, txid)
     if await search.finds():
         return TransactionStatus.COMMITTED
@@ -111,17 +111,6 @@ async def resolve(journal: Journal, txid: int) -> TransactionStatus:
     if not verdict.committed:
         return TransactionStatus.UNKNOWN
     return TransactionStatus.COMMITTED if await search.finds() else TransactionStatus.ABORTED
-
-
-async def _is_current(journal: Journal) -> bool:
-    answered: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
-
-    def answer(refused: Verdict | None) -> None:
-        if not answered.done():
-            answered.set_result(refused)
-
-    journal.reads.barrier(answer)
-    return await answered is None
 
 
 class _Search:

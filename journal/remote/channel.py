@@ -28,6 +28,7 @@ from typing import Any, Generic, TypeVar, get_args
 
 import msgspec
 
+from journal.callbacks import resolve_future
 from journal.configuration import Peer
 from journal.environment import Environment, Listening
 from journal.frames import PeerReader, read_frame, write_frame
@@ -74,12 +75,6 @@ class Kind(Generic[Body, Result]):
 
 _REPLY = Kind[object, None]("")
 _PROBE = Kind[int, None]("probe")
-
-
-def resolve_future(future: asyncio.Future[Body], result: Body) -> None:
-    """Set the result of a future, unless its waiter has been canceled."""
-    if not future.done():
-        future.set_result(result)
 
 
 class Channel:

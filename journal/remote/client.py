@@ -20,6 +20,7 @@ from functools import partial
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
+from journal.callbacks import result_of
 from journal.clock import HybridClock
 from journal.configuration import Peer
 from journal.errors import BorealError
@@ -27,7 +28,7 @@ from journal.event import Event, Outcome, Proposal, Verdict
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, Kind, Result, resolve_future
+from journal.remote.channel import Body, Channel, Endpoint, Kind, Result
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
 from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower
@@ -240,9 +241,7 @@ class JournalClient:
             await self._wait(position)
 
     async def _wait(self, position: int) -> bool:
-        waited: asyncio.Future[bool] = self.lifetime.loop.create_future()
-        self._follower.wait(position, partial(resolve_future, waited))
-        return await waited
+        return await result_of(partial(self._follower.wait, position))
 
     def restage(self) -> None:
         """Unstage all rows that `early` has been given, and stage them again from each transaction's beginning."""
@@ -284,9 +283,7 @@ class JournalClient:
 
     async def submit(self, proposal: Proposal) -> Verdict:
         """Submit a transaction's proposal for commit, and wait for its verdict."""
-        decided: asyncio.Future[Verdict] = self.lifetime.loop.create_future()
-        self.propose(proposal, partial(resolve_future, decided))
-        return await decided
+        return await result_of(partial(self.propose, proposal))
 
     async def resolve(self, txid: int) -> TransactionStatus:
         """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit."""

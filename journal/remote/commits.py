@@ -25,6 +25,7 @@ import msgspec
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.conflict_keys import STRENGTH
 from journal.adjudication.staging import StagedTransaction
+from journal.callbacks import result_of
 from journal.clock import HybridClock
 from journal.errors import NodeFatal
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_writes, encode_proposal
@@ -32,7 +33,7 @@ from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback
 from journal.raft.forwarding import REFUSALS
 from journal.remote import messages
-from journal.remote.channel import Channel, Kind, encode, resolve_future
+from journal.remote.channel import Channel, Kind, encode
 from journal.remote.follower import Follower
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Decided, Status
@@ -267,9 +268,7 @@ class _FragmentSender:
             reason = "the transaction's read set and dependencies do not fit into one journal entry"
             verdict = Verdict(Outcome.TOO_LARGE, reason=reason)
         if verdict is None:
-            decided: asyncio.Future[Verdict] = self._commits.lifetime.loop.create_future()
-            self._commits.request(messages.PROPOSE, self._txid, data, partial(resolve_future, decided))
-            verdict = await decided
+            verdict = await result_of(partial(self._commits.request, messages.PROPOSE, self._txid, data))
         if proposal.fragments and (verdict.outcome in REFUSALS or verdict.outcome is Outcome.TOO_LARGE):
             self.abandon(self._txid)
         return verdict

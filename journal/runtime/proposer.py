@@ -9,12 +9,13 @@ Hot path: `propose` runs once per transaction.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncIterable, Iterable
+from functools import partial
 
 import msgspec
 
+from journal.callbacks import result_of
 from journal.event import Fragment, Outcome, Proposal, Verdict, encode_block, encode_fragment, encode_proposal
 from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback, Waiting
@@ -80,14 +81,7 @@ class Proposer:
 
         The journal takes ownership of the proposal and its lists.
         """
-        future: asyncio.Future[Verdict] = self._loop.create_future()
-
-        def answer(verdict: Verdict) -> None:
-            if not future.done():
-                future.set_result(verdict)
-
-        self.propose(proposal, answer)
-        return await future
+        return await result_of(partial(self.propose, proposal))
 
     def _refusal(self) -> Verdict | None:
         """Return a rejection verdict if this node cannot order proposals now, otherwise None."""
