@@ -100,7 +100,7 @@ def refuse_unfinished(directory: Path) -> None:
 
 
 def refuse_other_role(directory: Path, kind: str) -> None:
-    """Raise DirectoryOfOtherRole if the directory has data that a node of this `Config.kind` would not use."""
+    """Raise DirectoryOfOtherRole if the directory has data that a node of this `NodeSettings.kind` would not use."""
     if kind in ("gateway", "storage node") and (directory / "journal").exists():
         raise DirectoryOfOtherRole(f"data directory {directory} has the journal of a member, but this is a {kind}")
     if kind != "storage node" and (directory / "ranges").exists():

@@ -12,13 +12,7 @@ from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.messages import ERASED_PREFIXES, ERASURE_KEY
-from storage.encoding.versions import (
-    DIRECT_LOAD_SUFFIX,
-    SENTINEL,
-    inverted,
-    stored_between,
-    timestamp_of,
-)
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, inverted, stored_between, timestamp_of
 from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import owned_prefixes
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish

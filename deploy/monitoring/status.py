@@ -46,7 +46,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
         kms_key: The KMS key that protects the data directory. Empty if it is not encrypted.
-        kind: What the roles make the node (`Config.kind`). Releases without storage nodes leave it empty.
+        kind: What the roles make the node (`NodeSettings.kind`). Releases without storage nodes leave it empty.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
         replicas, replica_bytes: The number and size of a storage node's range replicas.

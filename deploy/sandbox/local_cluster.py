@@ -88,7 +88,7 @@ class NodePlace(msgspec.Struct, frozen=True):
 
     @property
     def kind(self) -> str:
-        """Return what the node's roles make it, as `Config.kind` does."""
+        """Return what the node's roles make it, as `NodeSettings.kind` does."""
         return "witness" if self.witness else KINDS[frozenset(self.roles)]
 
     @property

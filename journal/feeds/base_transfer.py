@@ -24,12 +24,7 @@ from typing import Protocol
 
 import msgspec
 
-from journal.disk_files import (
-    decode_checked,
-    encode_checked,
-    read_file,
-    write_file,
-)
+from journal.disk_files import decode_checked, encode_checked, read_file, write_file
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, RestartWanted
 from journal.log.event_segments import SegmentHeader

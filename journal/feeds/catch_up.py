@@ -39,11 +39,7 @@ from contextlib import aclosing
 from typing import Protocol
 
 from journal.configuration import Peer
-from journal.disk_files import (
-    fatal_io,
-    read_file,
-    write_file,
-)
+from journal.disk_files import fatal_io, read_file, write_file
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event

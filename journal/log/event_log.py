@@ -40,10 +40,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from journal.disk_files import (
-    DISK_FULL,
-    fatal_io,
-)
+from journal.disk_files import DISK_FULL, fatal_io
 from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 from journal.event import (

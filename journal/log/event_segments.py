@@ -20,10 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from journal.disk_files import (
-    fatal_io,
-    read_file,
-)
+from journal.disk_files import fatal_io, read_file
 from journal.environment import Disk, DiskFile
 from journal.log import timelines
 from journal.log.event_records import KIND_HEADER, first_timestamp

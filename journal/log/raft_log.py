@@ -41,10 +41,7 @@ from typing import Any
 import msgspec
 from pysyncobj.journal import Journal
 
-from journal.disk_files import (
-    DISK_FULL,
-    fatal_io,
-)
+from journal.disk_files import DISK_FULL, fatal_io
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 from journal.event import EntryKind, UnknownFormat

@@ -26,9 +26,7 @@ from typing import BinaryIO, TypeVar
 
 import msgspec
 
-from journal.disk_files import (
-    DISK_FULL,
-)
+from journal.disk_files import DISK_FULL
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 from journal.event import UnknownFormat

@@ -10,14 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from journal.configuration import Configuration
-from journal.disk_files import (
-    CHECKSUM_BYTES,
-    decode_checked,
-    encode_checked,
-    fatal_io,
-    read_file,
-    write_file,
-)
+from journal.disk_files import CHECKSUM_BYTES, decode_checked, encode_checked, fatal_io, read_file, write_file
 from journal.environment import Disk
 from journal.errors import CorruptData
 

@@ -12,9 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from journal.disk_files import (
-    encode_checked,
-)
+from journal.disk_files import encode_checked
 
 STEP_BYTES = 64 << 10
 

@@ -21,9 +21,7 @@ import zlib
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from journal.disk_files import (
-    fatal_io,
-)
+from journal.disk_files import fatal_io
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 

@@ -27,13 +27,7 @@ from collections.abc import Container
 import msgspec
 
 from journal.configuration import FOUNDER, Added
-from journal.disk_files import (
-    decode_checked,
-    encode_checked,
-    fatal_io,
-    read_file,
-    write_file,
-)
+from journal.disk_files import decode_checked, encode_checked, fatal_io, read_file, write_file
 from journal.environment import Disk
 
 logger = logging.getLogger(__name__)

@@ -268,7 +268,10 @@ class _FragmentSender:
             reason = "the transaction's read set and dependencies do not fit into one journal entry"
             verdict = Verdict(Outcome.TOO_LARGE, reason=reason)
         if verdict is None:
-            verdict = await result_of(partial(self._commits.request, messages.PROPOSE, self._txid, data))
+            decided: asyncio.Future[Verdict] = result_of(
+                partial(self._commits.request, messages.PROPOSE, self._txid, data)
+            )
+            verdict = await decided
         if proposal.fragments and (verdict.outcome in REFUSALS or verdict.outcome is Outcome.TOO_LARGE):
             self.abandon(self._txid)
         return verdict

@@ -43,15 +43,7 @@ from journal.event import Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import (
-    DIRECT_LOAD_SUFFIX,
-    SENTINEL,
-    damage,
-    inverted,
-    key_of,
-    stored_under,
-    write_batch,
-)
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, stored_under, write_batch
 from storage.mvcc.logical_sizes import Sizes, add_bytes, total_of
 from storage.mvcc.row_counts import tally_of, tally_of_kinds
 from storage.mvcc.scans import StagedLayer

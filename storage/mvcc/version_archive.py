@@ -24,14 +24,7 @@ from typing import Any
 
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
-    VERSION_LENGTH,
-    damage,
-    inverted,
-    key_of,
-    stored_between,
-)
+from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, key_of, stored_between
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
 
 RECORD_KEY = keys.prefix(0, 6)
