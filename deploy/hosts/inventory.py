@@ -102,7 +102,7 @@ class HostSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Attributes:
         address: Address used by clients and other members: an IP address, or a name that resolves everywhere.
         region: Region label of the node.
-        roles: The node's roles (`NodeSettings.roles`). Empty means all three, unless `witness` or `gateway` is set. A node
+        roles: The node's `roles` setting. Empty means all three, unless `witness` or `gateway` is set. A node
             that serves clients without voting starts on the first connection and stops when idle (`idle_exit_seconds`).
         witness: Whether the node only votes and stores the journal, with no tables and no clients.
         gateway: Short for the roles `storage` and `frontend`: a follower, which has all tables.

@@ -76,7 +76,7 @@ async def reached(replica: Replica, position: int) -> None:
         if replica.frontier.position >= position:
             return
         await asyncio.sleep(0.001)
-    raise BorealError("the journal stopped")
+    raise BorealError("this node is stopping")
 
 
 def free_ports(count: int) -> list[int]:

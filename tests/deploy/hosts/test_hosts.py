@@ -203,7 +203,7 @@ def test_gateways(file: Path) -> None:
     node = shop.node("g1")
     assert [member.name for member in node.node.members] == ["n1", "n2", "n3", "n4"]
     assert (node.node.own_member, node.node.joins, node.node.peer_address) == (None, True, ("10.0.1.9", 7433))
-    assert (set(node.node.roles), node.lifecycle.idle_exit_seconds, shop.node("g2").idle_exit_seconds) == (
+    assert (set(node.node.roles), node.lifecycle.idle_exit_seconds, shop.node("g2").lifecycle.idle_exit_seconds) == (
         {"storage", "frontend"},
         300,
         0,

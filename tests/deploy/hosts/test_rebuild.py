@@ -50,7 +50,7 @@ def test_inventory_of_the_next_generations(tmp_path: Path, target: str, later: s
         assert inventory(tmp_path, text) == new
         assert new.backup is not None
         assert (new.backup.target, "# comment" in text) == (f"{later}generation-{generation}", True)
-        assert new.node("n1").node.peer_cluster != first.node("n1").peer_cluster
+        assert new.node("n1").node.peer_cluster != first.node("n1").node.peer_cluster
         assert new.node("n1").arn == first.node("n1").arn
     inventory(tmp_path, SHOP.replace("cluster =", '"cluster" ='))
     with pytest.raises(ConfigError, match="cannot be edited"):

@@ -5,6 +5,7 @@ Method: build a replica report by hand, round-trip its JSON, and print its table
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 import msgspec
@@ -68,7 +69,7 @@ def status(has_majority: bool = True) -> NodeStatus:
         uptime_seconds=1.5,
         resident_bytes=1,
         waiting_for="" if has_majority else "a majority of the members",
-        cluster=msgspec.structs.replace(REPORT, has_majority=has_majority),
+        cluster=msgspec.structs.replace(deepcopy(REPORT), has_majority=has_majority),
     )
 
 
