@@ -37,7 +37,6 @@ from journal.log.event_log import EventLog, RecordBoundary
 from journal.log.timelines import Timelines
 from journal.raft.membership import Membership
 from journal.raft.transport import dial
-from journal.reads.closed_timestamp import ClosedTimestamp
 
 logger = logging.getLogger(__name__)
 
@@ -130,6 +129,7 @@ class FeedServer:
     """Serves the feeds of one replica, at most `FEEDS_MAX` at a time.
 
     Args:
+        closed_us: Returns the closed timestamp.
         leads: Checks whether the replica is the leader.
         cut: Returns the newest cut, whose position the server fills in.
 
@@ -143,7 +143,7 @@ class FeedServer:
         events: EventLog,
         machine: StateMachine,
         membership: Membership,
-        closed: ClosedTimestamp,
+        closed_us: Callable[[], int],
         leads: Callable[[], bool],
         cut: Callable[[], FeedCut],
     ) -> None:
@@ -152,7 +152,7 @@ class FeedServer:
         self._events = events
         self._machine = machine
         self._membership = membership
-        self._closed = closed
+        self._closed_us = closed_us
         self._leads = leads
         self._cut = cut
         self._count = 0
@@ -254,7 +254,7 @@ class FeedServer:
                 position = last + is_complete
                 if size >= BATCH_BYTES:
                     break
-            yield FeedRecords(batch, self._closed.closed_us)
+            yield FeedRecords(batch, self._closed_us())
             if not batch:
                 break
         return position

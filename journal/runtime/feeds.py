@@ -85,7 +85,7 @@ class Feeds:
             core.events,
             core.machine,
             core.membership,
-            reads.closed,
+            lambda: reads.closed_us,
             lambda: core.consensus.is_leader,
             self.cut,
         )
