@@ -26,9 +26,9 @@ from typing import BinaryIO, TypeVar
 
 import msgspec
 
-from journal.disk_files import DISK_FULL
+from journal.disk_files import DISK_FULL, fatal_io
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import CorruptData
 from journal.event import UnknownFormat
 from journal.log.compression import COMPRESSED, decompress
 
@@ -170,15 +170,16 @@ def clean_tail(log_name: str, disk: Disk, file: DiskFile, path: str, end: int, s
     Zeroing prevents the remains of a torn write from being read as a record later. The fsync is needed because the
     previous process may have stopped between a write and its fsync. Raises NodeFatal.
     """
-    try:
+    with fatal_io(f"{log_name}: cannot prepare {path}"):
         if not is_zero(file, end, file.size()):
             file.truncate(end)
-        file.allocate(size)
+        try:
+            file.allocate(size)
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
         file.fsync()
         disk.fsync_directory(path.rpartition("/")[0])
-    except OSError as error:
-        if error.errno not in DISK_FULL:
-            raise NodeFatal(f"{log_name}: cannot prepare {path}: {error}") from error
     return file.size()
 
 

@@ -482,3 +482,22 @@ def test_the_first_entry_can_be_replaced() -> None:
     for term in (1, 2):
         log.add(b"x", 1, term)
         assert log[0] == (b"x", 1, term)
+
+
+def test_recovered_records_are_fsynced_although_the_disk_is_full() -> None:
+    disk = SimulatedDisk()
+    log = opened(disk)
+    log.add(b"written", 1, 1)
+    log.flush()  # The process dies before its fsync.
+    disk.fail("allocate", errno.ENOSPC)
+    assert opened(disk).durable_index == 1
+    disk.crash(Random(1), Loss.EVERYTHING)
+    assert contents(opened(disk)) == [(b"written", 1, 1)]
+
+
+def test_an_fsync_that_fails_for_lack_of_space_stops_the_recovery() -> None:
+    disk = SimulatedDisk()
+    opened(disk)
+    disk.fail("fsync", errno.ENOSPC)
+    with pytest.raises(NodeFatal, match="cannot prepare"):
+        opened(disk)
