@@ -8,6 +8,7 @@ therefore always resume where it stopped, but a new grant does not expose earlie
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -23,7 +24,7 @@ from frontend.access.privileges import (
 )
 from frontend.evaluation.context import plain_context
 from frontend.sql.plan.required_privileges import check_functions
-from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Column, CompositeType, Domain, Field, Role, Schema, Table
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CompositeType, Domain, Field, Role, Schema, Table
 from storage.catalog.partitions import ancestors
 from storage.catalog.type_oids import element_of
 
@@ -67,28 +68,45 @@ def without_unchecked_rows(principal: Principal, part: Part) -> Part:
     return part if principal.is_superuser or len(kept) == len(part.changes) else replace(part, changes=kept, encoded={})
 
 
-def attribute_mask(view: StorageView, column: Column | Field) -> Mask | None:
-    """Return a function that sets the since dropped attributes in a column's value to NULL, or None if there are none.
+class AttributeMasks:
+    """Hides the attributes that have been dropped until now. Each type is examined once, however often it is nested."""
 
-    The attributes keep their places, because the text of a composite value has no names.
-    """
-    now = view.history.last_known(element_of(column.type) or column.type) if column.fields else None
-    while isinstance(now, Domain):
-        now = view.history.last_known(element_of(now.type) or now.type)
-    if not isinstance(now, CompositeType):
-        return None
-    masks: list[Mask | None] = [
-        (lambda _: None) if new.dropped else attribute_mask(view, old)
-        for old, new in zip(column.fields, now.attributes, strict=False)
-        if not old.dropped
-    ]
+    def __init__(self, view: StorageView) -> None:
+        self._history = view.history
+        self._composites: dict[int, CompositeType | None] = {}
+        self.of = cache(self._mask)
 
-    def mask(value: Any) -> Any:
-        if isinstance(value, list):
-            return [*map(mask, value)]
-        return value and type(value)([each(item) if each else item for each, item in zip(masks, value, strict=True)])
+    def _composite(self, oid: int) -> CompositeType | None:
+        """Return the last version of the composite type below any arrays and domains."""
+        known, domains = self._composites, []
+        while oid not in known:
+            if isinstance(now := self._history.last_known(element_of(oid) or oid), Domain):
+                domains.append(oid)
+                oid = now.type
+            else:
+                known[oid] = now if isinstance(now, CompositeType) else None
+        known.update(dict.fromkeys(domains, known[oid]))
+        return known[oid]
 
-    return mask if any(masks) else None
+    def _mask(self, oid: int, fields: tuple[Field, ...]) -> Mask | None:
+        """Return a function that sets the dropped attributes of a value to NULL, or None if there are none.
+
+        The attributes keep their places, because the text of a composite value has no names.
+        """
+        if not fields or (now := self._composite(oid)) is None:
+            return None
+        masks: list[Mask | None] = [
+            (lambda _: None) if new.dropped else self.of(old.type, old.fields)
+            for old, new in zip(fields, now.attributes, strict=False)
+            if not old.dropped
+        ]
+
+        def mask(value: Any) -> Any:
+            if isinstance(value, list):
+                return [*map(mask, value)]
+            return value and type(value)([each(v) if each else v for each, v in zip(masks, value, strict=True)])
+
+        return mask if any(masks) else None
 
 
 def reads_messages(principal: Principal) -> bool:

@@ -18,7 +18,7 @@ from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.privileges import (
-    attribute_mask,
+    AttributeMasks,
     could_read_in_versions,
     could_read_messages,
     has_history,
@@ -113,6 +113,7 @@ class Selection:
         self._messages = self._wants_messages and reads_messages(principal)
         given = [relation for relation, is_shown in self._shown.items() if is_shown]
         self._shown, self._visible = {}, {}
+        self._masks = AttributeMasks(self._view)
         for relation in given:
             self.require(relation)
 
@@ -186,7 +187,7 @@ class Selection:
             return None
         now = self._view.history.last_known(relation.oid)
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
-        masks = {column.number: mask for column in relation.columns if (mask := attribute_mask(self._view, column))}
+        masks = {each.number: mask for each in relation.columns if (mask := self._masks.of(each.type, each.fields))}
         if dropped.isdisjoint(numbers) and not masks:
             return relation
         self.has_hidden_columns = True

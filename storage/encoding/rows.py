@@ -179,13 +179,18 @@ class RecordMismatch(BorealError):
 
 
 def _record_restorer(fields: Sequence[Field]) -> Callable[[Any], Any]:
-    live = [(place, restorer(field.type, field.fields)) for place, field in enumerate(fields) if not field.dropped]
-    known = [field for field in fields if not field.dropped]
-    make = record_class(tuple([field.type for field in known]), tuple([field.name for field in known]))
+    """Prepare at the first value, because nested types have up to thousands of attributes that may all be NULL."""
+    live: list[tuple[int, Restorer | None]] = []
+    make: Callable[[list[Any]], Any] | None = None
 
     def restore(value: Any) -> Any:
+        nonlocal live, make
         if value is None:
             return None
+        if make is None:
+            live = [(place, restorer(each.type, each.fields)) for place, each in enumerate(fields) if not each.dropped]
+            known = [field for field in fields if not field.dropped]
+            make = record_class(tuple([field.type for field in known]), tuple([field.name for field in known]))
         count = len(value)  # attributes that were added later are missing
         found = [(value[place] if place < count else None, function) for place, function in live]
         return make([item if function is None or item is None else function(item) for item, function in found])

@@ -162,6 +162,25 @@ def test_a_database_copy_renumbers_references_inside_composite_values(node: Serv
             admin.execute("CREATE DATABASE refused TEMPLATE nested_copy")
 
 
+@pytest.mark.parametrize(
+    "derived",
+    [
+        "CREATE FUNCTION f(t) RETURNS oid IMMUTABLE RETURN $1.r; CREATE INDEX ON t (f(t))",
+        'ALTER TABLE t RENAME r TO "a""b"; CREATE INDEX ON t (("a""b"::oid::int8))',
+        "ALTER TABLE t ADD g oid GENERATED ALWAYS AS (r::oid) STORED",
+        "CREATE TABLE u (LIKE t) PARTITION BY LIST ((r::oid::int8)); ALTER TABLE u ATTACH PARTITION t DEFAULT",
+    ],
+)
+def test_a_database_copy_is_refused_if_stored_values_follow_from_references(node: Server, derived: str) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE DATABASE deriving")
+        with node.connect(dbname="deriving") as original:
+            original.execute(f"CREATE TABLE t (r regclass); INSERT INTO t VALUES ('t'); {derived}".encode())
+        with pytest.raises(errors.FeatureNotSupported, match="by OID"):
+            admin.execute("CREATE DATABASE refused TEMPLATE deriving")
+        admin.execute("DROP DATABASE deriving")
+
+
 def test_routines_and_triggers_are_streamed_as_the_net_changes_of_one_transaction(node: Server) -> None:
     with node.connect() as admin:
         admin.execute("CREATE DATABASE streamed")

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -29,6 +30,8 @@ from frontend.stream import tail
 from frontend.stream.cursors import parse_cursor
 from frontend.wire.codec.messages import message
 from storage.before_images import BeforeImages
+from storage.encoding import rows
+from storage.mvcc.catalog_history import CatalogHistory
 from tests.deploy.data.test_retention import connect, running
 from tests.frontend.http.stream_client import Line
 from tests.frontend.http.test_webhooks import wait_for
@@ -223,3 +226,19 @@ def test_the_cursor_of_a_change_does_not_depend_on_the_chosen_tables(
 
     filtered = [lsns(table, f"&tables={table}") for table in "tu"]
     assert filtered == [lsns(table, "") for table in "tu"]
+
+
+def test_opening_a_stream_does_not_expand_nested_types(node: Node, client: psycopg.Connection[Any]) -> None:
+    client.execute("CREATE ROLE nested LOGIN; CREATE TYPE d0 AS (a int); CREATE DOMAIN d1 AS d0")
+    for level in (2, 3):
+        attributes = ", ".join([f"a{number} d{level - 1}" for number in range(40)])
+        client.execute(f"CREATE TYPE d{level} AS ({attributes})".encode())
+    client.execute("ALTER TABLE t ADD v d3; GRANT SELECT ON t TO nested; INSERT INTO t VALUES (1)")
+    with (
+        patch.object(rows, "restorer", side_effect=rows.restorer) as prepared,
+        patch.object(CatalogHistory, "last_known", autospec=True, side_effect=CatalogHistory.last_known) as looked_up,
+        follow(node, "now&snapshot=true&tables=t", "nested") as stream,
+    ):
+        assert next_transaction(stream)
+    assert 0 < prepared.call_count < 400
+    assert 0 < looked_up.call_count < 400

@@ -498,6 +498,6 @@ def test_recovered_records_are_fsynced_although_the_disk_is_full() -> None:
 def test_an_fsync_that_fails_for_lack_of_space_stops_the_recovery() -> None:
     disk = SimulatedDisk()
     opened(disk)
-    disk.fail("fsync", errno.ENOSPC)
+    disk.fail("synchronize", errno.ENOSPC)
     with pytest.raises(NodeFatal, match="cannot prepare"):
         opened(disk)

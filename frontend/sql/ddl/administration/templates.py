@@ -9,20 +9,17 @@ template on another node is ordered after the copy.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import msgspec
 
-from frontend.builtin.keywords import quote_identifier
 from frontend.errors import unsupported
 from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.references import OBJECT_TYPES
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl.sequence_allocator import state_row
-from frontend.sql.deparse.stored_text import shown
 from frontend.sql.planner.statistics import statistics_key
 from frontend.transaction.write_buffer import ENTRY_PUT, INSERT
 from frontend.types import oids
@@ -42,6 +39,7 @@ from storage.catalog.objects import (
 )
 from storage.catalog.partitions import ancestors
 from storage.catalog.references import (
+    ColumnReference,
     ValueReference,
     definitions_of,
     joined,
@@ -214,7 +212,7 @@ def _row_renumberer(values: _Values, table: Table) -> Renumberer | None:
     """Return a function that renumbers the `_REFERENCES` in a stored row, or None if the table has no such columns.
 
     The function raises 0A000 for a value that is part of a key, because index entries are copied as they are. So are
-    partition bounds.
+    partition bounds and generated columns.
     """
     catalog = values.catalog
     if table.partition_key and table.partitions and any(values.renumberer(p.type) for p in table.partition_key.parts):
@@ -226,14 +224,20 @@ def _row_renumberer(values: _Values, table: Table) -> Renumberer | None:
     parts = [(table, part) for index in catalog.indexes_of(table) for part in index.key if part.type != oids.TSVECTOR]
     for ancestor in ancestors(catalog, table):
         parts += [(ancestor, part) for part in (ancestor.partition_key.parts if ancestor.partition_key else ())]
-    keyed = {word for _, part in parts for word in re.findall(r'"[^"]*"|[\w$]+', shown(catalog, part.expression) or "")}
-    keyed |= {quote_identifier(each.columns[part.number - 1].name) for each, part in parts if not part.expression}
+    keyed = {each.columns[part.number - 1].name for each, part in parts if not part.expression}
+    derived = [(each, part.expression) for each, part in parts]
+    derived += [(table, each.default) for each in table.columns if each.generated and each.type != oids.TSVECTOR]
+    for owner, stored in derived:
+        # A definition of an old build may have no references, and then counts as the whole row.
+        for used in (references_of(stored) or [ColumnReference(0, 0, 0)]) if stored else ():
+            if isinstance(used, ColumnReference) and used.oid in (0, owner.oid):
+                keyed |= {each.name for each in owner.columns if used.number in (0, each.number)}
 
     def renumber(stored: bytes) -> bytes:
         row = decode(stored)
         for column, renumber_value in columns:
             value = renumber_value(row[column.number - 1])
-            if value != row[column.number - 1] and quote_identifier(column.name) in keyed:
+            if value != row[column.number - 1] and column.name in keyed:
                 _refuse(f'key column "{table.name}.{column.name}"')
             row[column.number - 1] = value
         return encode(row)

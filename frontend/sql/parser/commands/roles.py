@@ -202,7 +202,7 @@ def parse_revoke(parser: Parser) -> ast.Statement:
     elif parser.accept_phrase("grant", "option", "for"):
         option_for = "grant"
     privileges = _parse_privileges(parser)
-    if parser.type == "on":
+    if parser.type == "on" and option_for in (None, "grant"):
         result = _parse_grant_on(parser, False, privileges, position)
         parser.expect("from")
         result.grantees = _parse_grantees(parser)
