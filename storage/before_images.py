@@ -22,6 +22,7 @@ from typing import Any, Protocol, cast
 from journal.event import Event
 from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.versions import check, inverted
+from storage.fork_pin import ITERATOR_OWNERS
 from storage.view import StorageView
 from storage.waiting import ReadFailed
 
@@ -67,9 +68,10 @@ def before_images_of(view: StorageView) -> BeforeImages | RemoteBeforeImages:
 class BeforeImages:
     """A lookup of the value that a key had just before an event, for one CDC consumer that reads events in order."""
 
-    __slots__ = ("_bytes", "_count", "_iterator", "_view", "_written", "upcoming")
+    __slots__ = ("__weakref__", "_bytes", "_count", "_iterator", "_view", "_written", "upcoming")
 
     def __init__(self, view: StorageView) -> None:
+        ITERATOR_OWNERS.add(self)
         self.upcoming: Upcoming = tuple  # a local read gains nothing from it
         self._view = view
         self._iterator: Any = None

@@ -1,14 +1,25 @@
 """What a forked worker needs in order to read a RocksDB database of its parent.
 
 Only the calling thread survives a fork, so a lock that one of RocksDB's threads holds is never released in the worker.
-A read takes such a lock only to pick up a new state of the database, after a flush or a compaction.
+A read takes such a lock only to pick up a new state of the database, after a flush or a compaction. Freeing the last
+iterator of an earlier state takes it too, so the worker never frees an iterator that it has inherited.
 """
 
 from __future__ import annotations
 
+import gc
 from typing import Any
+from weakref import WeakSet
 
 _STATE_NUMBER = "rocksdb.current-super-version-number"
+
+ITERATOR_OWNERS: WeakSet[object] = WeakSet()
+"""The readers that have a RocksDB iterator in an attribute, and that a forked worker could go on using."""
+
+
+def inherited_iterators() -> object:
+    """Return an object that keeps the present iterators of `ITERATOR_OWNERS` alive, even if they are replaced."""
+    return gc.get_referents(*ITERATOR_OWNERS)
 
 
 class ForkPin:

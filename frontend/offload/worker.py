@@ -38,6 +38,7 @@ from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal import system
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
+from storage.fork_pin import inherited_iterators
 from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
@@ -184,7 +185,7 @@ class WorkerSide:
             system.limit_memory(bytes_max)
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
         large_values.disable_size_checks()
-        self._kept = kept, session.view.store.become_worker()
+        self._kept = kept, inherited_iterators(), session.view.store.become_worker()
         if session.view.store.is_remote:
             cast("RemoteStore", session.view.store).router.load_range_map = partial(self.ask, "range_map")
         if transaction_ids is not None:

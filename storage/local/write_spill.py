@@ -30,7 +30,7 @@ from weakref import WeakValueDictionary
 from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
 from storage.disk_room import require_free
-from storage.fork_pin import ForkPin
+from storage.fork_pin import ITERATOR_OWNERS, ForkPin
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan
 from storage.store import Scan
 
@@ -370,6 +370,7 @@ class _Range:
         *,
         reverse: bool,
     ) -> None:
+        ITERATOR_OWNERS.add(self)
         self._memory = memory
         self._written = written
         self._number = _NUMBER.pack(number)

@@ -19,6 +19,7 @@ from storage.cache.pages import AFTER_VERSIONS
 from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, damage, inverted, key_of, newest_version
+from storage.fork_pin import ITERATOR_OWNERS
 
 TOMBSTONE_LIMIT = 4096  # tombstones skipped before a batch ends, which bounds the time per batch
 BYTES_PER_BATCH_ROW = 2048  # a longer value counts as several rows, so a batch of 256 is at most 512 KiB plus one value
@@ -47,9 +48,10 @@ class StagedLayer:
             may then be archived and garbage-collected while earlier scans still read the layer.
     """
 
-    __slots__ = ("_database", "_iterator", "commit_ts", "moved_to", "prefix")
+    __slots__ = ("__weakref__", "_database", "_iterator", "commit_ts", "moved_to", "prefix")
 
     def __init__(self, database: Any, prefix: bytes, commit_ts: int) -> None:
+        ITERATOR_OWNERS.add(self)
         self._database = database
         self._iterator = database.iter()
         self.prefix = prefix
@@ -79,11 +81,14 @@ class Scan:
         first_live_keys: Hints for skipping leading tombstones, which the scan uses and updates.
     """
 
-    __slots__ = ("_database", "_first_live_keys", "_high", "_items", "_last", "_low", "_snapshot", "_suffix", "done")
+    __slots__ = (
+        "__weakref__", "_database", "_first_live_keys", "_high", "_items", "_last", "_low", "_snapshot", "_suffix", "done",
+    )  # fmt: skip
 
     def __init__(
         self, database: Any, low: bytes, high: bytes, snapshot: int, first_live_keys: FirstLiveKeys | None = None
     ) -> None:
+        ITERATOR_OWNERS.add(self)
         self._database = database
         self._first_live_keys = first_live_keys  # set to None once a row has been found
         self._snapshot = snapshot
@@ -147,9 +152,10 @@ class Scan:
 class ReverseScan:
     """A scan of the rows visible at `snapshot` with low <= key < high, in batches and in descending key order."""
 
-    __slots__ = ("_bound", "_database", "_iterator", "_low", "_suffix", "done")
+    __slots__ = ("__weakref__", "_bound", "_database", "_iterator", "_low", "_suffix", "done")
 
     def __init__(self, database: Any, low: bytes, high: bytes, snapshot: int) -> None:
+        ITERATOR_OWNERS.add(self)
         self._database = database
         self._iterator = database.iter()
         self._low = low
@@ -306,7 +312,9 @@ class LayerScan:
             means that none has been.
     """
 
-    __slots__ = ("_database", "_high", "_layer", "_low", "_recent", "_reverse", "_rows", "_snapshot", "done")
+    __slots__ = (
+        "__weakref__", "_database", "_high", "_layer", "_low", "_recent", "_reverse", "_rows", "_snapshot", "done",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -319,6 +327,7 @@ class LayerScan:
         *,
         reverse: bool,
     ) -> None:
+        ITERATOR_OWNERS.add(self)
         self._database = database
         self._layer = layer
         self._recent = recent
@@ -375,9 +384,10 @@ class PinnedDatabase:
     It seeks with one iterator, because the iterators of rocksdict's snapshots show the newest state instead (0.3.29).
     """
 
-    __slots__ = ("_iterator", "iter", "path")
+    __slots__ = ("__weakref__", "_iterator", "iter", "path")
 
     def __init__(self, database: Any) -> None:
+        ITERATOR_OWNERS.add(self)
         self._iterator = database.iter()
         self.iter = database.iter
         self.path = database.path

@@ -1,10 +1,10 @@
-"""Two hazards of forking a statement at any instruction, which the metamorphic test meets only by chance."""
+"""Hazards of forking a statement at any instruction, which the metamorphic test meets only by chance."""
 
 from __future__ import annotations
 
 import weakref
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -13,7 +13,10 @@ import pytest
 
 from frontend.offload.interruptible import Offloaded
 from frontend.offload.worker_pool import Worker, WorkerPool
+from storage.fork_pin import inherited_iterators
 from storage.local.write_spill import Overflow
+from storage.mvcc.scans import ReverseScan, Scan
+from storage.view import StorageView
 
 
 @pytest.fixture
@@ -67,3 +70,20 @@ def test_a_forked_worker_keeps_spilled_writes_whose_transaction_it_drops(tmp_pat
     assert writes() is not None
     del kept
     assert writes() is None
+
+
+@pytest.mark.parametrize("kind", [Scan, ReverseScan])
+def test_a_worker_does_not_free_an_earlier_state_of_the_database(tmp_path: Path, kind: type[Scan]) -> None:
+    """That would take RocksDB's mutex, which another thread may have held at the fork."""
+    with closing(StorageView(tmp_path / "view")) as view:
+        database = view.written_database()
+        scan = kind(database, b"\x01", b"\x02", 1)
+        database[b"\x03"] = b""
+        database.flush()
+        kept = inherited_iterators()
+        while not scan.done:
+            scan.fetch(10)
+        del scan
+        pinned_count = database.property_int_value("rocksdb.num-live-versions")
+        del kept
+        assert database.property_int_value("rocksdb.num-live-versions") < pinned_count
