@@ -20,7 +20,7 @@ from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import aggregate_by_oid
 from frontend.errors import unsupported
 from frontend.evaluation.routines import CallSite
-from frontend.sql.compiler.codegen import Binding, Scope
+from frontend.sql.compiler.codegen import Binding, Scope, row_code
 from frontend.sql.compiler.expressions import instantiate, is_atom
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
@@ -28,7 +28,7 @@ from frontend.sql.executor import grouping, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.physical import OrderedAggregate
-from frontend.sql.plan.walk import produced_columns, references
+from frontend.sql.plan.walk import references
 from frontend.types.registry import hash_key
 
 GROUPS_GIVEN = 32
@@ -92,10 +92,7 @@ class _Call:
         """
         pipe, call = self.pipe, self.call
         function = pipe.function
-        if call.filter is not None:
-            with function.block(f"if {pipe.test(call.filter, scope)}:"):
-                self._take(state, scope, loop)
-        else:
+        with function.only_if("" if call.filter is None else pipe.test(call.filter, scope)):
             self._take(state, scope, loop)
 
     def _take(self, state: str, scope: Scope, loop: str) -> None:
@@ -106,18 +103,13 @@ class _Call:
             binding = pipe.value(argument, scope)
             code = binding.code
             if not is_atom(code):
-                name = pipe.module.fresh("x")
-                function.line(f"{name} = {code}")
-                code = name
+                code = function.local(code)
                 if self.call.filter is None and has_hash(argument) and not walk.is_volatile(argument):
-                    pipe.expressions.known[argument] = Binding(name, binding.nullable)
+                    pipe.expressions.known[argument] = Binding(code, binding.nullable)
             if binding.nullable and self.implementation.skips_null and not self.hypothetical:
                 tests.append(f"{code} is not None")
             codes.append(code)
-        with (
-            function.block(f"if {' and '.join(dict.fromkeys(tests))}:") if tests else nullcontext(),
-            function.block(loop) if loop else nullcontext(),
-        ):
+        with function.only_if(" and ".join(dict.fromkeys(tests))), function.block(loop) if loop else nullcontext():
             self._add(state, codes, scope)
 
     def _add(self, state: str, codes: list[str], scope: Scope) -> None:
@@ -144,7 +136,7 @@ class _Call:
                 else item
                 for item in call.order_by
             ]
-            key, _ = sort_key_code(pipe, tuple(keys), {**scope, **held}, nullable=self.hypothetical)
+            key, _ = sort_key_code(pipe, keys, {**scope, **held}, nullable=self.hypothetical)
         if call.distinct:
             identity = row_key_code(
                 pipe,
@@ -176,12 +168,10 @@ class _Call:
             finish = module.bind(grouping.finish_ordered_set, "finish")
             if self.hypothetical:
                 # Build the hypothetical row's sort key, in the order of the WITHIN GROUP keys.
-                stand_ins = tuple(
-                    [
-                        replace(key, expression=logical.CaseValue(type=key.expression.type, slot=slot))
-                        for slot, key in enumerate(call.order_by)
-                    ]
-                )
+                stand_ins = [
+                    replace(key, expression=logical.CaseValue(type=key.expression.type, slot=slot))
+                    for slot, key in enumerate(call.order_by)
+                ]
                 names = [module.fresh("a") for _ in call.direct]
                 inner: Scope = {("case", slot): Binding(name, True) for slot, name in enumerate(names)}
                 key, _ = sort_key_code(pipe, stand_ins, inner)
@@ -192,12 +182,10 @@ class _Call:
         finish = module.bind(grouping.finish_gathered, "finish")
         natural = "None"
         if call.distinct:
-            keys = tuple(
-                [
-                    logical.SortKey(expression=logical.CaseValue(type=item.type, slot=slot), collator=collator)
-                    for slot, (item, collator) in enumerate(zip(call.arguments, call.collators, strict=True))
-                ]
-            )
+            keys = [
+                logical.SortKey(expression=logical.CaseValue(type=item.type, slot=slot), collator=collator)
+                for slot, (item, collator) in enumerate(zip(call.arguments, call.collators, strict=True))
+            ]
             argument = module.fresh("a")
             inner = {("case", slot): Binding(f"{argument}[{slot}]", True) for slot in range(len(call.arguments))}
             key, _ = sort_key_code(pipe, keys, inner)
@@ -213,22 +201,18 @@ def produce_ordered_aggregate(
     Finished groups are emitted in two places: when the ordered keys change, and at the end of the input. The
     aggregation therefore becomes a separate generator function.
     """
-    ids = sorted(needed & produced_columns(node))
-    row = pipe.module.fresh("r")
 
-    def write(inner_pipe: Pipeline, inner_scope: Scope) -> None:
+    def write(inner_pipe: Pipeline, node: OrderedAggregate, inner_scope: Scope, ids: list[int]) -> None:
         def give(group: Scope) -> None:
             function = inner_pipe.function
-            function.line(f"push(({''.join([group[identity].code + ', ' for identity in ids])}))")
+            function.line(f"push({row_code(group, ids)})")
             if function.kind == "rows":
                 function.line(f"if len(out) >= {GROUPS_GIVEN}: yield out; out = []; push = out.append")
 
         inner_pipe.row_goal = str(GROUPS_GIVEN)
         produce_aggregate(inner_pipe, node, inner_scope, needed, give)
 
-    call = pipe.rows_function("groups", node, scope, write)
-    places = {identity: (place, True) for place, identity in enumerate(ids)}
-    pipe.consume_batches(call, row, lambda: consume({**scope, **pipe.unpack(row, places)}))
+    pipe.produce_separately("groups", node, scope, needed, consume, write)
 
 
 def produce_aggregate(pipe: Pipeline, node: logical.Aggregate, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -239,29 +223,25 @@ def produce_aggregate(pipe: Pipeline, node: logical.Aggregate, scope: Scope, nee
         for column, call in zip(node.columns[key_count:], node.aggregates, strict=False)
         if column.id in needed or walk.is_volatile(call)
     ]
-    used = references(node.keys) | references(tuple([call.call.arguments for _, call in calls]))
-    for _, call in calls:
-        used |= references(call.call.filter) if call.call.filter is not None else frozenset()
-        used |= references(call.call.order_by)
-    if not node.keys and node.grouping_sets is None:
-        _single(pipe, node, scope, calls, used, consume)
-    else:
-        _grouped(pipe, node, scope, calls, used, consume)
+    used = references((node.keys, *[(each.call.arguments, each.call.filter, each.call.order_by) for _, each in calls]))
+    emit = _single if not node.keys and node.grouping_sets is None else _grouped
+    emit(pipe, node, scope, calls, used, consume)
+
+
+_Calls = list[tuple[logical.Column, _Call]]
 
 
 _KEEPERS = ("array_agg", "string_agg", "json_agg", "jsonb_agg", "json_object_agg", "jsonb_object_agg", "xmlagg")
 
 
 @contextmanager
-def _account_memory(pipe: Pipeline, calls: list[tuple[logical.Column, _Call]], spill: str) -> Iterator[None]:
+def _account_memory(pipe: Pipeline, calls: _Calls, spill: str) -> Iterator[None]:
     """Add memory accounting, within this context, for aggregates that retain their input (such as array_agg).
 
     Args:
         spill: Source of the statement that spills the retained input to disk.
     """
-    keepers = [call for _, call in calls if call.keeps]
-    if pipe.function.kind == "plain":
-        keepers = []
+    keepers = [call for _, call in calls if call.keeps and pipe.function.kind != "plain"]
     with ExitStack() as stack:
         for call in keepers:
             call.counter, call.newest = pipe.module.fresh("kept"), pipe.module.fresh("newest")
@@ -271,12 +251,7 @@ def _account_memory(pipe: Pipeline, calls: list[tuple[logical.Column, _Call]], s
 
 
 def _single(
-    pipe: Pipeline,
-    node: logical.Aggregate,
-    scope: Scope,
-    calls: list[tuple[logical.Column, _Call]],
-    used: frozenset[int],
-    consume: Consume,
+    pipe: Pipeline, node: logical.Aggregate, scope: Scope, calls: _Calls, used: Needed, consume: Consume
 ) -> None:
     function, module = pipe.function, pipe.module
     states = [module.fresh("a") for _ in calls]
@@ -307,8 +282,7 @@ def _single(
     pipe.count_into = []
     found = dict(scope)
     for state, (column, call) in zip(states, calls, strict=True):
-        result = module.fresh("x")
-        function.line(f"{result} = {call.final(state, scope)}")
+        result = function.local(call.final(state, scope))
         found[column.id] = Binding(result, not call.call.signature.startswith("count("))
     consume(found)
 
@@ -330,12 +304,7 @@ class _GroupingSet(NamedTuple):
 
 
 def _grouped(
-    pipe: Pipeline,
-    node: logical.Aggregate,
-    scope: Scope,
-    calls: list[tuple[logical.Column, _Call]],
-    used: frozenset[int],
-    consume: Consume,
+    pipe: Pipeline, node: logical.Aggregate, scope: Scope, calls: _Calls, used: Needed, consume: Consume
 ) -> None:
     function, module = pipe.function, pipe.module
     key_count = len(node.keys)
@@ -418,10 +387,8 @@ def _find_groups(
         names.append(name)
         code = row_key_code(pipe, [(name, key.type, binding.nullable)])
         hashed.append(_named(pipe, code, "x") if hash_key(key.type) is not None and len(sets) > 1 else code)
-    found = []
     for each in sets:
         local = each.newest
-        found.append(local)
         if not each.keys:
             function.line(f"{local} = {each.groups}.get(())")
             continue
@@ -431,25 +398,16 @@ def _find_groups(
         function.line(f"{local} = {each.groups}.get({key_code})")
         creation = f"[{', '.join([*values, *initial, *map(str, each.masks)])}]"
         function.line(f"if {local} is None: {each.groups}[{key_code}] = {local} = {creation}")
-    return found
+    return [each.newest for each in sets]
 
 
 def _named(pipe: Pipeline, code: str, prefix: str) -> str:
     """Assign `code` to a new local and return its name, or return `code` itself if it is an atom."""
-    if is_atom(code):
-        return code
-    name = pipe.module.fresh(prefix)
-    pipe.function.line(f"{name} = {code}")
-    return name
+    return code if is_atom(code) else pipe.function.local(code, prefix)
 
 
 def _group_scope(
-    pipe: Pipeline,
-    node: logical.Aggregate,
-    scope: Scope,
-    calls: list[tuple[logical.Column, _Call]],
-    row: str,
-    nullable: Sequence[bool],
+    pipe: Pipeline, node: logical.Aggregate, scope: Scope, calls: _Calls, row: str, nullable: Sequence[bool]
 ) -> Scope:
     """Return the bindings of the output columns for the finished group in the variable `row`."""
     key_count = len(node.keys)

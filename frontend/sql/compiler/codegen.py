@@ -17,8 +17,8 @@ names are plain words (`state`, `out`, `result`) without such a suffix.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import lru_cache
 from itertools import islice
 from time import perf_counter
@@ -59,6 +59,16 @@ class Binding(NamedTuple):
 
 Scope = dict[Any, Binding]
 """Bindings by column id, and by ("case", slot) for a CaseValue."""
+
+
+def row_bindings(row: str, ids: Iterable[int]) -> Scope:
+    """Bind column ids to the successive elements of the variable `row`. The id 0 skips an element."""
+    return {identity: Binding(f"{row}[{place}]", True, row, place) for place, identity in enumerate(ids) if identity}
+
+
+def row_code(scope: Scope, ids: Iterable[int], null_ids: Container[int] = ()) -> str:
+    """Return the source of a tuple of the columns `ids`, with NULL for those among `null_ids`."""
+    return "(" + "".join([("None" if identity in null_ids else scope[identity].code) + ", " for identity in ids]) + ")"
 
 
 class Module:
@@ -189,20 +199,13 @@ class Function:
 
     def parameter(self, number: int) -> str:
         """Return the local that holds the statement parameter $number."""
-        what = f"parameter {number}"
-        name = self._known.get(what)
-        if name is None:
-            name = self.module.fresh("p")
-            self._known[what] = name
-            self.preamble.append(f"{name} = state.parameters[{number - 1}]")
-        return name
+        return self.hoist(f"state.parameters[{number - 1}]", "p")
 
-    def hoist(self, code: str) -> str:
+    def hoist(self, code: str, hint: str = "h") -> str:
         """Return a local that holds the value of `code`, computed once at the top of the generated function."""
         name = self._known.get("hoisted " + code)
         if name is None:
-            name = self.module.fresh("h")
-            self._known["hoisted " + code] = name
+            name = self._known["hoisted " + code] = self.module.fresh(hint)
             self.preamble.append(f"{name} = {code}")
         return name
 
@@ -239,6 +242,12 @@ class Function:
         """Emit one line at the current indentation."""
         self.lines.append("    " * self.depth + text)
 
+    def local(self, code: str, hint: str = "x") -> str:
+        """Emit the assignment of `code` to a new local, and return its name."""
+        name = self.module.fresh(hint)
+        self.lines.append(f"{'    ' * self.depth}{name} = {code}")
+        return name
+
     @contextmanager
     def block(self, header: str) -> Iterator[None]:
         """Emit `header`, and indent the lines emitted within this context under it."""
@@ -252,13 +261,13 @@ class Function:
             self.line("pass")
         self.depth -= 1
 
-    def finally_run(self, text: str) -> None:
-        """Wrap all lines emitted so far in `try`, with the statement `text` as its `finally` clause."""
-        self.wrap_in_try(f"finally: {text}")
+    def only_if(self, test: str) -> AbstractContextManager[None]:
+        """Open an `if` block, or no block if `test` is empty."""
+        return self.block(f"if {test}:") if test else nullcontext()
 
-    def wrap_in_try(self, clause: str) -> None:
-        """Wrap all lines emitted so far in `try`, followed by `clause`, a one-line `except` or `finally` clause."""
-        self.lines = ["    try:", *["    " + line for line in self.lines], f"    {clause}"]
+    def wrap_in_try(self, *clause: str) -> None:
+        """Wrap all lines emitted so far in `try`, followed by the lines of an `except` or `finally` clause."""
+        self.lines = ["    try:", *map("    ".__add__, (*self.lines, *clause))]
 
     def push(self, row: str) -> None:
         """Emit code that appends a row to the function's output batch.
@@ -276,14 +285,12 @@ class Function:
         A LIMIT or FETCH may never request the failing row. PL/pgSQL's errors (class P0) count as data errors.
         """
         if self.kind == "rows":
-            self.lines = [
-                "    try:",
-                *["    " + line for line in self.lines],
-                f"    except {self.module.bind(SqlError, 'SqlError')} as error:",
-                f"        if {condition} and error.sqlstate.startswith(('2', 'P0')):",
-                "            yield out",
-                "        raise",
-            ]
+            self.wrap_in_try(
+                f"except {self.module.bind(SqlError, 'SqlError')} as error:",
+                f"    if {condition} and error.sqlstate.startswith(('2', 'P0')):",
+                "        yield out",
+                "    raise",
+            )
 
     def yield_point(self) -> None:
         """Emit a `yield` of the rows so far, or of an empty batch, so that other sessions can run.
@@ -368,5 +375,10 @@ class Function:
             self.line("yield EMPTY")  # Unreachable, but makes the function a generator.
         head = f"def {self.name}({', '.join(self.parameters)}):"
         start = ["out = []", "push = out.append"] if self.rows else []
-        body = ["    " + text for text in (*self.preamble, *start)]
-        self.module.functions.append("\n".join([head, *body, *self.lines]))
+        self.module.functions.append("\n".join(["\n    ".join([head, *self.preamble, *start]), *self.lines]))
+
+    def compile(self, title: str, result: str | None = None) -> Callable[..., Any]:
+        """Finish the last function of a module, compile the module, and return that function."""
+        self.finish(result)
+        compiled: Callable[..., Any] = self.module.execute(title)[self.name]
+        return compiled

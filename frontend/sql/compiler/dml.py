@@ -18,15 +18,16 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from itertools import islice
+from operator import itemgetter
 from typing import Any
 
 from frontend.evaluation.trigger_data import Operation
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
-from frontend.sql.compiler.codegen import Binding, Scope
+from frontend.sql.compiler.codegen import Binding, Function, Scope, row_bindings
 from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.row_writer import RowWriter, check_option_violation, row_writer, with_generated
 from frontend.sql.compiler.triggers import EventQueue, Triggers
-from frontend.sql.executor import dml_errors, spilling
+from frontend.sql.executor import dml_errors
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import is_repeatable, produced_columns, references, walk
 from frontend.transaction import locks
@@ -54,9 +55,10 @@ def _queue(pipe: Pipeline) -> str:
     return f"{pipe.function.need('frame')}[{pipe.plans.queue}]"
 
 
-def _count(pipe: Pipeline, node: Any) -> bool:
-    """Check whether the node's rows count for the command tag, which those of a WITH query do not."""
-    return pipe.function.name == "run"
+def _report_count(function: Function) -> None:
+    """Emit the row count for the command tag, to which the rows of a WITH query do not contribute."""
+    if function.name == "run":
+        function.line("state.processed = processed")
 
 
 def _own_rows(pipe: Pipeline, node: Any) -> str:
@@ -158,9 +160,13 @@ def _assigned(assignments: Sequence[tuple[int, logical.Expression]]) -> frozense
     return frozenset([number for number, _ in assignments])
 
 
-def _by_column(assignments: Sequence[tuple[int, logical.Expression]]) -> list[tuple[int, logical.Expression]]:
-    """Return SET's assignments in the order in which PostgreSQL evaluates them."""
-    return sorted(assignments, key=lambda assignment: assignment[0])
+def _assign(
+    pipe: Pipeline, assignments: Sequence[tuple[int, logical.Expression]], scope: Scope, old: str, new: str
+) -> None:
+    """Emit SET, which computes the row `new` from `old`. PostgreSQL evaluates the assignments in column order."""
+    pipe.function.line(f"{new} = {old}.copy()")
+    for number, expression in sorted(assignments, key=itemgetter(0)):
+        pipe.function.line(f"{new}[{number - 1}] = {pipe.code(expression, scope)}")
 
 
 def _new_rows(
@@ -209,9 +215,7 @@ def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consum
     for column, expression in zip(node.columns, node.returning, strict=True):
         binding = pipe.value(expression, inner)
         if not (binding.base or binding.code.isidentifier()):
-            name = pipe.module.fresh("x")
-            pipe.function.line(f"{name} = {binding.code}")
-            binding = Binding(name, binding.nullable)
+            binding = Binding(pipe.function.local(binding.code), binding.nullable)
         found[column.id] = binding
     consume(found)
 
@@ -240,10 +244,7 @@ def _check_policies(
     if not checks:
         return
     function = pipe.function
-    inner = dict(scope)
-    for place, identity in enumerate(ids):
-        if identity:
-            inner[identity] = Binding(f"{row}[{place}]", True, row, place)
+    inner = scope | row_bindings(row, ids)
     if target.generated and not checks[0].exists:  # Only the writer knows the expressions of the row's partition.
         generate = pipe.module.bind(partial(row_writer(target).generate, changed=changed), "generate")
         function.line(f"{generate}({key}, {row}, {function.need('context')})")
@@ -343,8 +344,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     if updates:
         updating.end()
     triggers.end()
-    if _count(pipe, node):
-        function.line("state.processed = processed")
+    _report_count(function)
 
 
 def _may_store_batches(pipe: Pipeline, node: logical.Insert) -> bool:
@@ -372,9 +372,8 @@ def _insert_row_by_row(
     """
     function, used = pipe.function, references(node.values)
     if gathers:
-        rows = pipe.module.fresh("rows")
-        function.line(f"{rows} = []")
-        with function.spill_when_large(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
+        rows = function.local("[]", "rows")
+        with pipe.spilling_rows(rows):
             pipe.produce(node.source, scope, used, lambda inner: function.line(f"{rows}.append({built(inner)})"))
         if new_rows is not None:
             rows = pipe.prefetching(rows, new_rows.prefetch("batch"))
@@ -413,8 +412,7 @@ def _insert_in_batches(
     if gatherer is not None:
         if pipe.plans.gathered < 0:
             pipe.plans.gathered = module.slot("[]")
-        gathered = module.fresh("gathered")
-        function.line(f"{gathered} = {module.bind(gatherer, 'gatherer')}()")
+        gathered = function.local(f"{module.bind(gatherer, 'gatherer')}()", "gathered")
         function.line(f"{function.need('frame')}[{pipe.plans.gathered}].append({gathered})")
         store += f"; {gathered}.add({batch})"
 
@@ -426,12 +424,7 @@ def _insert_in_batches(
                 function.line(store)
 
     function.line(f"{rows} = []")
-    grows = (
-        function.spill_when_large(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows))
-        if gathers
-        else nullcontext()
-    )
-    with grows:
+    with pipe.spilling_rows(rows) if gathers else nullcontext():
         pipe.produce(node.source, scope, used, each)
     function.line(f"{walker} = iter({rows})")
     with function.block(f"while {batch} := list({module.bind(islice, 'islice')}({walker}, {BATCH_ROWS})):"):
@@ -457,8 +450,7 @@ def _insert_on_conflict(
     find = module.bind(writer.conflict_finder(conflict.arbiters), "find")
     function.line(f"{module.bind(writer.prepare, 'prepare')}({row}, context)")
     function.line(f"key = {find}(transaction, {row}, context)")
-    written = module.fresh("written")
-    function.line(f"{written} = None")
+    written = function.local("None", "written")
     with function.block("if key is None:"):
         function.line(f"key = {module.bind(writer.store, 'store')}(transaction, {row}, context)")
         function.line(f"{written} = {row}")
@@ -478,22 +470,12 @@ def _insert_on_conflict(
                 )
                 function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
             function.line(f"{old} = {module.bind(writer.read, 'read')}(transaction, key)")
-            inner = dict(scope)
-            for place, identity in enumerate(conflict.existing_ids):
-                if identity:
-                    inner[identity] = Binding(f"{old}[{place}]", True, old, place)
-            for place, identity in enumerate(node.target.row_ids):
-                if identity and identity not in inner:
-                    inner[identity] = Binding(f"{old}[{place}]", True, old, place)
-            for place, identity in enumerate(conflict.excluded_ids):
-                if identity:
-                    inner[identity] = Binding(f"{row}[{place}]", True, row, place)
+            inner = row_bindings(old, node.target.row_ids) | scope
+            inner |= row_bindings(old, conflict.existing_ids) | row_bindings(row, conflict.excluded_ids)
             condition = pipe.test(conflict.where, inner) if conflict.where is not None else "True"
             with function.block(f"if {condition}:"):
                 _check_policies(pipe, node.target, conflict.existing_policies, scope, old, conflict.existing_ids)
-                function.line(f"{new} = {old}.copy()")
-                for number, expression in _by_column(conflict.assignments):
-                    function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
+                _assign(pipe, conflict.assignments, inner, old, new)
                 with updating.before_row("key", old, new):
                     checks, ids = conflict.updated_policies, node.target.row_ids
                     update = module.bind(writer.updater(updating.changed), "update")
@@ -550,11 +532,6 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
     links = _links(pipe, node.target, writer, changed, key)
     function.line("processed = 0")
 
-    def assign(pipe: Pipeline, inner: Scope) -> None:
-        pipe.function.line(f"{new} = {old}.copy()")
-        for number, expression in _by_column(node.assignments):
-            pipe.function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
-
     def store(inner: Scope) -> None:
         with triggers.before_row(key, old, new):
             write(inner)
@@ -565,10 +542,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
         )
         _before_write(pipe, node, key, new, "updated")
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
-        if links:
-            function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))")
-        else:
-            function.line(stored)
+        function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))" if links else stored)
         triggers.after_row(old, new, links)
         _check_views(pipe, node.target, inner, new)
         function.line("processed += 1")
@@ -584,7 +558,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
         def assign_ahead(ahead: Pipeline, inner: Scope) -> str:
             ahead.function.line(f"{new} = None")
             with _unless_written(ahead, node, inner, key, old):
-                assign(ahead, inner)
+                _assign(ahead, node.assignments, inner, old, new)
             return new
 
         def store_assigned(inner: Scope, assigned: str) -> None:
@@ -598,13 +572,12 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
 
         def each(inner: Scope) -> None:
             with _unless_written(pipe, node, inner, key, old):
-                assign(pipe, inner)
+                _assign(pipe, node.assignments, inner, old, new)
                 store(inner)
 
         pipe.produce(node.source, scope, used, each)
     triggers.end()
-    if _count(pipe, node):
-        function.line("state.processed = processed")
+    _report_count(function)
 
 
 def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -634,8 +607,7 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
 
     pipe.produce(node.source, scope, {node.key_id, node.row_id, *references(node.returning)}, each)
     triggers.end()
-    if _count(pipe, node):
-        function.line("state.processed = processed")
+    _report_count(function)
 
 
 def _produce_instead(
@@ -655,9 +627,7 @@ def _produce_instead(
         else:
             function.line(f"{old} = [*{inner[node.row_id].code}]")
         if assignments:
-            function.line(f"{new} = {old}.copy()")
-        for number, expression in _by_column(assignments):
-            function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
+            _assign(pipe, assignments, inner, old, new)
         with triggers.before_row("None", old, new):
             _check_views(pipe, node.target, inner, new)
             function.line("processed += 1")
@@ -671,8 +641,7 @@ def _produce_instead(
         used = references((assignments, node.returning)) | {node.row_id}
     pipe.produce(node.source, scope, used, each)
     triggers.end()
-    if _count(pipe, node):
-        function.line("state.processed = processed")
+    _report_count(function)
 
 
 @contextmanager
@@ -738,8 +707,7 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
         pipe.produce(node.source, scope, used, each)
     for code in reversed(triggers.values()):
         code.end()
-    if _count(pipe, node):
-        function.line("state.processed = processed")
+    _report_count(function)
 
 
 class _MergeActions:
@@ -754,10 +722,7 @@ class _MergeActions:
         self.writer = row_writer(node.target)
         self.scope = scope
         self.key, self.old, self.new = [pipe.module.fresh(name) for name in ("key", "old", "new")]
-        self.matched = dict(scope)
-        for place, identity in enumerate(node.target.row_ids):
-            if identity:
-                self.matched[identity] = Binding(f"{self.old}[{place}]", True, self.old, place)
+        self.matched = scope | row_bindings(self.old, node.target.row_ids)
 
     def write(self, actions: Sequence[logical.MergeAction]) -> None:
         """Emit nested conditionals that run the first of `actions` whose condition holds."""
@@ -777,8 +742,7 @@ class _MergeActions:
     def _act(self, action: logical.MergeAction) -> None:
         if action.kind == "nothing":
             self.function.line("pass")
-            return
-        if action.kind == "insert":
+        elif action.kind == "insert":
             self._insert(action)
         else:
             self._change(action)
@@ -811,12 +775,8 @@ class _MergeActions:
         else:
             scope = dict(self.matched)
             for column, record in action.records:
-                name = module.fresh("record")
-                function.line(f"{name} = {pipe.code(record, scope)}")
-                scope[column.id] = Binding(name, True)
-            function.line(f"{new} = {old}.copy()")
-            for number, expression in _by_column(action.assignments):
-                function.line(f"{new}[{number - 1}] = {pipe.code(expression, scope)}")
+                scope[column.id] = Binding(function.local(pipe.code(record, scope), "record"))
+            _assign(pipe, action.assignments, scope, old, new)
             changed = triggers.changed if self.target.has_triggers else _assigned(action.assignments)
             update = module.bind(self.writer.updater(changed), "update")
             stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
-from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
-from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.compiler.codegen import Binding, Module, row_bindings
+from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.plan import logical
 from frontend.transaction.transaction import EXCLUSIVE
@@ -144,18 +144,14 @@ def _compiled(
     target: logical.WriteTarget, bound: logical.BoundIndex
 ) -> tuple[Callable[[Row, Context], Values | None], Callable[[Values, Values, Context], bool]]:
     """Compile the key of a row, which is None if the row cannot conflict, and the test of two keys."""
-    from frontend.sql.compiler.plan import PlanCompiler
-
     module = Module(plain=True)
-    function = Function(module, "key_of", ["row", "context"], "plain")
-    expressions = Expressions(function, PlanCompiler(module, False))
-    scope: Scope = {identity: Binding(f"row[{place}]") for place, identity in enumerate(target.row_ids) if identity}
+    function, expressions = plain_function("key_of", ["row", "context"], module)
+    scope = row_bindings("row", target.row_ids)
     if bound.predicate is not None:
         function.line(f"if not ({expressions.test(bound.predicate, scope)}): return None")
-    function.line(f"values = ({''.join([expressions.code(key, scope) + ', ' for key in bound.keys])})")
+    function.line(f"values = {expressions.tuple_of(bound.keys, scope)}")
     function.finish("None if any(value is None for value in values) else values")
-    function = Function(module, "conflict", ["one", "other", "context"], "plain")
-    expressions = Expressions(function, PlanCompiler(module, False))
+    function, expressions = plain_function("conflict", ["one", "other", "context"], module)
     tests = [
         expressions.test(
             operator, {("case", 0): Binding(f"one[{place}]", False), ("case", 1): Binding(f"other[{place}]", False)}

@@ -21,7 +21,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from frontend.builtin import registry
 from frontend.builtin.lookup import is_routine
@@ -29,7 +29,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation import costs
 from frontend.evaluation.large_values import SMALL_BYTES_MAX, Cost, guarded, value_bytes
 from frontend.evaluation.routines import CallSite
-from frontend.sql.compiler.codegen import Binding, Function, Scope
+from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.executor import array_assignment, values
 from frontend.sql.functions.json.json_assignment import assign_member
 from frontend.sql.functions.json.json_construction import BUILDERS
@@ -88,6 +88,23 @@ def instantiate(
     return _PLACEHOLDER.sub(lambda match: codes[int(match.group(1))], template)
 
 
+def plain_function(name: str, parameters: list[str], module: Module | None = None) -> tuple[Function, Expressions]:
+    """Start a function that evaluates expressions outside any plan, by default in a module of its own."""
+    from frontend.sql.compiler.plan import PlanCompiler
+
+    function = Function(module or Module(plain=True), name, parameters, "plain")
+    return function, Expressions(function, PlanCompiler(function.module, False))
+
+
+def is_hashable_comparison(comparison: logical.Expression) -> TypeGuard[logical.Call]:
+    """Check whether the comparison of IN or ANY is = on unconverted operands, so that a set can answer it."""
+    return (
+        isinstance(comparison, logical.Call)
+        and is_plain_equality(comparison)
+        and all(isinstance(argument, logical.CaseValue) for argument in comparison.arguments)
+    )
+
+
 class Expressions:
     """Expression compiler for one generated function."""
 
@@ -115,6 +132,10 @@ class Expressions:
 
     def code(self, expression: logical.Expression, scope: Scope) -> str:
         return self.value(expression, scope).code
+
+    def tuple_of(self, expressions: Sequence[logical.Expression], scope: Scope) -> str:
+        """Return the source of a tuple of the expressions' values."""
+        return f"({''.join([self.value(expression, scope).code + ', ' for expression in expressions])})"
 
     def test(self, expression: logical.Expression, scope: Scope) -> str:
         """Return Python source that is true exactly when the expression is TRUE."""
@@ -259,7 +280,7 @@ class Expressions:
                 lambda codes: "(" + instantiate(function, inline, names, codes) + ")",
                 [found.count(str(place)) for place in range(count)],
             )
-        call = _typed(implementation, expression.arguments, expression.type)
+        call = with_types(implementation, expression.arguments, expression.type)
         cost, shortcut = costs.cost_of(expression.signature), self._shortcut(expression, implementation)
         build = self.guarded_call(call, cost, expression.arguments, implementation.context, expression.strict, shortcut)
         return build, [1] * count
@@ -349,7 +370,7 @@ class Expressions:
     def _spread(self, expression: logical.Call, implementation: Any) -> Build:
         *fixed, array = expression.arguments
         element = logical.Constant(type=type_by_oid(array.type).element, value=None)
-        call, cost = _typed(implementation, (*fixed, element), expression.type), costs.cost_of(expression.signature)
+        call, cost = with_types(implementation, (*fixed, element), expression.type), costs.cost_of(expression.signature)
         name = self.module.bind(call if cost is None else guarded(call, cost), "spread")
         lead = [self.function.need("context")] if implementation.context else []
         temporary = self.module.fresh("t")
@@ -428,7 +449,7 @@ class Expressions:
         if self.function.kind == "plain":
             raise unsupported(f"{expression.signature.partition('(')[0]}() in an expression of a table's definition")
         arguments = [self.value(argument, scope) for argument in expression.arguments]
-        call = _typed(implementation, expression.arguments, expression.type)
+        call = with_types(implementation, expression.arguments, expression.type)
         build = self.guarded_call(call, None, expression.arguments, implementation.context)
         steps = (
             self.strict(arguments, build, [1] * len(arguments), True).code
@@ -455,7 +476,7 @@ class Expressions:
             return self.strict(
                 [operand], lambda codes: "(" + instantiate(function, inline, names, codes) + ")", uses, never_null
             )
-        call = _typed(implementation, [expression.operand], expression.type)
+        call = with_types(implementation, [expression.operand], expression.type)
         build = self.guarded_call(call, expression.path.cost, [expression.operand], implementation.context)
         if expression.path.method == "domain":
             return Binding(build([operand.code]), operand.nullable)
@@ -466,19 +487,10 @@ class Expressions:
         typmod = expression.typmod
         apply = partial(values.apply_typmod, type_by_oid(expression.type).apply_typmod, typmod, expression.explicit)
         name = self.module.bind(apply, "typmod")
-        if expression.type == oids.VARCHAR and typmod >= 4:
+        if expression.type in (oids.VARCHAR, oids.BPCHAR) and typmod >= 4:
+            fits = f"{'<=' if expression.type == oids.VARCHAR else '=='} {typmod - 4}"
             return self.strict(
-                [operand],
-                lambda codes: f"({codes[0]} if len({codes[0]}) <= {typmod - 4} else {name}({codes[0]}))",
-                [3],
-                True,
-            )
-        if expression.type == oids.BPCHAR and typmod >= 4:
-            return self.strict(
-                [operand],
-                lambda codes: f"({codes[0]} if len({codes[0]}) == {typmod - 4} else {name}({codes[0]}))",
-                [3],
-                True,
+                [operand], lambda codes: f"({codes[0]} if len({codes[0]}) {fits} else {name}({codes[0]}))", [3], True
             )
         return self.strict([operand], lambda codes: f"{name}({codes[0]})", [1], True)
 
@@ -611,34 +623,22 @@ class Expressions:
 
     # ── lists ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _membership(self, comparison: logical.Expression, items: str) -> str | None:
+    def _membership(self, comparison: logical.Call, items: str) -> str:
         """Return source that builds (set of hash keys, whether a NULL is present) from `items`.
 
-        The items must not change between rows, so that the caller can cache the result. Return None if the comparison
-        cannot use hashing.
+        The items must not change between rows, so that the caller can cache the result.
         """
-        if not is_plain_equality(comparison):
-            return None
-        assert isinstance(comparison, logical.Call)
-        if not all(isinstance(argument, logical.CaseValue) for argument in comparison.arguments):
-            return None
         make = self.module.bind(partial(values.membership, hash_key(comparison.arguments[1].type)), "members")
         return f"{make}({items})"
-
-    def _in_list_items(self, expression: logical.InList) -> bool:
-        return all(isinstance(item, logical.Constant | logical.ParameterRef) for item in expression.items)
 
     def _set_of(self, expression: logical.InList, scope: Scope) -> tuple[str, bool, str] | None:
         """Return (name of the set, whether it is known to have no NULL, name of the hash key function).
 
         Return None unless the IN list is long, hashable, and consists of constants and parameters.
         """
-        if len(expression.items) < 5 or not self._in_list_items(expression) or not ENABLED.hashed_lists:
+        if len(expression.items) < 5 or not ENABLED.hashed_lists or not is_hashable_comparison(expression.comparison):
             return None
-        if not is_plain_equality(expression.comparison):
-            return None
-        assert isinstance(expression.comparison, logical.Call)
-        if not all(isinstance(argument, logical.CaseValue) for argument in expression.comparison.arguments):
+        if not all(isinstance(item, logical.Constant | logical.ParameterRef) for item in expression.items):
             return None
         key = hash_key(expression.operand.type)
         hashing = self.module.bind(key, "hash_key") if key is not None else ""
@@ -647,18 +647,16 @@ class Expressions:
             members = values.membership(hash_key(constants[0].type), [item.value for item in constants])
             assert members is not None
             return self.module.bind(members, "members"), not members[1], hashing
-        items = ", ".join([self.code(item, scope) for item in expression.items])
-        code = self._membership(expression.comparison, f"({items},)")
-        assert code is not None
+        code = self._membership(expression.comparison, self.tuple_of(expression.items, scope))
         return self.function.hoist(code), False, hashing
 
     def _in_list_test(self, expression: logical.InList, scope: Scope) -> str:
         operand_code, operand = self._kept(self.value(expression.operand, scope))
         found = self._set_of(expression, scope)
+        null = f"{operand_code} is not None and " if operand.nullable or operand_code != operand.code else ""
         if found is not None:
             members, certain, hashing = found
             key = f"{hashing}({operand.code})" if hashing else operand.code
-            null = f"{operand_code} is not None and " if operand.nullable or operand_code != operand.code else ""
             if not expression.negated:
                 return f"({null}{key} in {members}[0])"
             return f"({null}{key} not in {members}[0]" + ("" if certain else f" and not {members}[1]") + ")"
@@ -666,14 +664,10 @@ class Expressions:
         items = [self.value(item, scope) for item in expression.items]
         self._lazy -= 1
         inner = operand._replace(nullable=False)
-        null = f"{operand_code} is not None and " if operand.nullable or operand_code != operand.code else ""
         if not expression.negated:
             tests = [self._compare(expression.comparison, scope, inner, item, how="test") for item in items]
             return f"({null}({' or '.join(tests)}))"
-        tests = []
-        for item in items:
-            scope_of_item = {**scope, ("case", 0): inner, ("case", 1): item}
-            tests.append(self.fails(expression.comparison, scope_of_item))
+        tests = [self.fails(expression.comparison, {**scope, ("case", 0): inner, ("case", 1): item}) for item in items]
         return f"({null}{' and '.join(tests)})"
 
     def _in_list(self, expression: logical.InList, scope: Scope) -> Binding:
@@ -709,24 +703,23 @@ class Expressions:
         if (
             may_skip
             and not expression.all
-            and is_plain_equality(expression.comparison)
+            and is_hashable_comparison(expression.comparison)
             and self._is_fixed(expression.array)
         ):
             code = self._membership(
                 expression.comparison, f"{self.module.bind(values.flattened, 'flattened')}({array.code})"
             )
-            if code is not None:
-                members = self.module.fresh("t")
-                key = hash_key(expression.operand.type)
-                lookup = f"{self.module.bind(key, 'hash_key')}({operand.code})" if key is not None else operand.code
-                # `members` is None if the array itself is NULL. An empty array gives FALSE, even for a NULL operand.
-                return Binding(
-                    f"(None if ({members} := {self._once(expression.array, code)}) is None "
-                    f"else False if not {members}[0] and not {members}[1] "
-                    f"else None if {is_none(operand_code)} else True if {lookup} in {members}[0] "
-                    f"else None if {members}[1] else False)",
-                    True,
-                )
+            members = self.module.fresh("t")
+            key = hash_key(expression.operand.type)
+            lookup = f"{self.module.bind(key, 'hash_key')}({operand.code})" if key is not None else operand.code
+            # `members` is None if the array itself is NULL. An empty array gives FALSE, even for a NULL operand.
+            return Binding(
+                f"(None if ({members} := {self._once(expression.array, code)}) is None "
+                f"else False if not {members}[0] and not {members}[1] "
+                f"else None if {is_none(operand_code)} else True if {lookup} in {members}[0] "
+                f"else None if {members}[1] else False)",
+                True,
+            )
         left, right = self.module.fresh("a"), self.module.fresh("b")
         comparison = self._compare(expression.comparison, scope, Binding(left, True), Binding(right, True))
         name = self.module.bind(values.quantified_all if expression.all else values.quantified_any, "quantified")
@@ -849,7 +842,7 @@ _VALUES: dict[type, Any] = {
 }
 
 
-def _typed(implementation: Any, arguments: Sequence[logical.Expression], result_type: int) -> Callable[..., Any]:
+def with_types(implementation: Any, arguments: Sequence[logical.Expression], result_type: int) -> Callable[..., Any]:
     """Return the function of an implementation, with the keywords that a polymorphic one takes."""
     call: Callable[..., Any] = implementation.call
     types = tuple([argument.type for argument in arguments])

@@ -22,6 +22,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from frontend.access.privileges import restricted
@@ -145,30 +146,20 @@ class RoutedConstraints:
 Work = tuple[AffectedConstraints, bytes, Row | None, Row | None] | Event
 
 
-class PendingCheck:
+class PendingCheck(Struct, eq=False):
     """A constraint check that is pending until the end of the statement or until COMMIT.
 
     `restricts` is True for the check of a RESTRICT action. `role` is the OID of the role as which an exclusion
     constraint's functions must run, or 0 for the role that is current then.
     """
 
-    __slots__ = ("constraint", "key", "parent_side", "restricts", "role", "table", "values")
-
-    def __init__(
-        self,
-        table: Table,
-        constraint: Constraint,
-        key: bytes,
-        values: tuple[Any, ...],
-        parent_side: bool,
-        restricts: bool = False,
-    ) -> None:
-        self.restricts, self.role = restricts, 0
-        self.table = table
-        self.constraint = constraint
-        self.key = key
-        self.values = values
-        self.parent_side = parent_side
+    table: Table
+    constraint: Constraint
+    key: bytes
+    values: tuple[Any, ...]
+    parent_side: bool
+    restricts: bool = False
+    role: int = 0
 
 
 @contextmanager
@@ -198,12 +189,8 @@ def is_deferred(constraint: Constraint, overrides: dict[int | None, bool] | None
     """
     if not constraint.deferrable:
         return overrides is not None and NO_ACTION in overrides and overrides.get(constraint.oid, True)
-    if overrides:
-        if constraint.oid in overrides:
-            return overrides[constraint.oid]
-        if None in overrides:
-            return overrides[None]
-    return constraint.initially_deferred
+    overrides = overrides or {}
+    return overrides.get(constraint.oid, overrides.get(None, constraint.initially_deferred))
 
 
 class _Rounds:
@@ -456,17 +443,12 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
             continue
         elif not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
-        elif check.parent_side or check.constraint.kind != "f":
-            yield from _check(transaction, context, check)
+        elif check.constraint.kind != "f":
+            _check_index(transaction, context, check)
+        elif check.parent_side:
+            yield from _check_parent_side(transaction, context, check)
         else:
             parents.check(transaction, context, check)
-
-
-def _check(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
-    if check.constraint.kind != "f":
-        _check_index(transaction, context, check)
-    else:
-        yield from _check_parent_side(transaction, context, check)
 
 
 class LockedParentCache:
@@ -913,12 +895,8 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
         return _ChildPath(None, numbers, key_types.row_key_columns(child, len(wanted)))
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
-        if (
-            index.holds_rows
-            or not index.valid
-            or index.predicate is not None
-            or {part.number for part in parts} != wanted
-        ):
+        is_complete = index.valid and index.predicate is None
+        if index.holds_rows or not is_complete or {part.number for part in parts} != wanted:
             continue
         if not index.is_searchable or not all(compares_like_parent(part.number, part.locale) for part in parts):
             continue

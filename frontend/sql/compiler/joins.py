@@ -12,9 +12,10 @@ table holds rows instead of lists of rows.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
-from frontend.sql.compiler.codegen import Scope
+from frontend.sql.compiler.codegen import Scope, row_code
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.compiler.scans import lookup_of_join
 from frontend.sql.executor import operators, spilling
@@ -54,16 +55,8 @@ def _produce_side(pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Need
     """Emit one input of a join, as a separate function if its loops would nest too deeply."""
     if nested_loop_depth(node) <= BLOCKS_MAX:
         pipe.produce(node, scope, needed, consume)
-        return
-    ids = sorted(needed & produced_columns(node))
-
-    def write(inner_pipe: Pipeline, inner: Scope) -> None:
-        inner_pipe.produce(node, inner, ids, lambda row: inner_pipe.function.push(_row_code(row, ids)))
-
-    row = pipe.module.fresh("r")
-    call = pipe.rows_function("part", node, scope, write)
-    places = {identity: (place, True) for place, identity in enumerate(ids)}
-    pipe.consume_batches(call, row, lambda: consume({**scope, **pipe.unpack(row, places)}))
+    else:
+        pipe.produce_separately("part", node, scope, needed, consume, Pipeline.push_rows)
 
 
 def _key(
@@ -79,9 +72,7 @@ def _key(
         binding = pipe.value(expression, scope)
         code = binding.code
         if not (binding.base or code.isidentifier()):
-            name = pipe.module.fresh("x")
-            pipe.function.line(f"{name} = {code}")
-            code = name
+            code = pipe.function.local(code)
         if binding.nullable:
             tests.append(f"{code} is not None")
         hashing = hash_key(type_oid)
@@ -105,7 +96,7 @@ def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed) -> tupl
         places.update(found)
         width[0] = size
 
-        def store() -> None:
+        with function.only_if(tests):
             function.line(f"{entry} = {code}")
             function.line(f"{key_name} = {key}")
             if node.unique:
@@ -115,12 +106,6 @@ def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed) -> tupl
             function.line(f"{table}_rows += 1")
             function.line(f"if {bucket} is None: {table}[{key_name}] = [{entry}]")
             function.line(f"else: {bucket}.append({entry})")
-
-        if not tests:
-            store()
-            return
-        with function.block(f"if {tests}:"):
-            store()
 
     function.line(f"{entry} = None; {table}_rows = 0")
     spill = pipe.spilled(spilling.spill_buckets, table)
@@ -136,6 +121,26 @@ def _count_removed(pipe: Pipeline, node: HashJoin | NestedLoop) -> None:
     """Emit an `else` for the preceding join filter test that counts rejected rows for EXPLAIN ANALYZE."""
     if instrument := pipe.plans.instrument_of(pipe, node):
         pipe.function.line(f"else: {instrument}.removed += 1")
+
+
+def _if_joined(
+    pipe: Pipeline, node: HashJoin | NestedLoop, condition: logical.Expression | None, consume: Consume, row: Scope
+) -> None:
+    """Emit the consumer's code for the rows that pass the join filter `condition`."""
+    if condition is None:
+        consume(row)
+        return
+    with pipe.function.block(f"if {pipe.test(condition, row)}:"):
+        consume(row)
+    _count_removed(pipe, node)
+
+
+def _bucket(pipe: Pipeline, table: str, tests: str, key: str, is_unique: bool) -> str:
+    """Return the source of the list of a hash table's entries for `key`, which is empty unless `tests` hold."""
+    found = f"{table}.get({key}, EMPTY)"
+    if is_unique:
+        found = f"{pipe.module.bind(operators.single, 'single')}({table}.get({key}))"
+    return f"{found} if {tests} else EMPTY" if tests else found
 
 
 def _finish_table(pipe: Pipeline, table: str) -> None:
@@ -175,27 +180,15 @@ def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Need
             )
             consume({**row, **pipe.unpack(match, places, nullable=True)})
             return
-        matches = module.fresh("ms")
-        bucket = (
-            f"{table}.get({key}, EMPTY)"
-            if not node.unique
-            else f"{module.bind(operators.single, 'single')}({table}.get({key}))"
-        )
-        function.line(f"{matches} = {bucket}" + (f" if {tests} else EMPTY" if tests else ""))
+        matches = function.local(_bucket(pipe, table, tests, key, node.unique), "ms")
         inner_row = {**row, **pipe.unpack(match, places, nullable=node.kind == "left")}
         if node.kind == "inner":
             with function.block(f"for {match} in {matches}:"):
                 function.counted_yield_point()
-                if residual is not None:
-                    with function.block(f"if {pipe.test(residual, inner_row)}:"):
-                        consume(inner_row)
-                    _count_removed(pipe, node)
-                else:
-                    consume(inner_row)
+                _if_joined(pipe, node, residual, consume, inner_row)
             return
         if residual is not None:
-            passed = module.fresh("ms")
-            function.line(f"{passed} = []")
+            passed = function.local("[]", "ms")
             with function.block(f"for {match} in {matches}:"):
                 function.counted_yield_point()
                 test_row = {**row, **pipe.unpack(match, places)}
@@ -231,14 +224,8 @@ def _probe_existence(
         with function.block(f"if {condition}:"):
             consume(row)
         return
-    found, match = module.fresh("found"), module.fresh("m")
-    bucket = (
-        f"{table}.get({key}, EMPTY)"
-        if not node.unique
-        else f"{module.bind(operators.single, 'single')}({table}.get({key}))"
-    )
-    function.line(f"{found} = False")
-    with function.block(f"for {match} in {bucket}" + (f" if {tests} else EMPTY:" if tests else ":")):
+    found, match = function.local("False", "found"), module.fresh("m")
+    with function.block(f"for {match} in {_bucket(pipe, table, tests, key, node.unique)}:"):
         function.counted_yield_point()
         with function.block(f"if {pipe.test(node.residual, {**row, **pipe.unpack(match, places)})}:"):
             function.line(f"{found} = True")
@@ -250,15 +237,7 @@ def _probe_existence(
 def _as_rows(pipe: Pipeline, node: Any, scope: Scope, needed: Needed, consume: Consume, write: Any) -> None:
     """Emit a join as a separate generator function, and a loop over its rows."""
     pipe.row_goal = None
-    ids = sorted(needed & produced_columns(node))
-    row = pipe.module.fresh("r")
-    call = pipe.rows_function("join", node, scope, lambda inner_pipe, inner: write(inner_pipe, node, inner, ids))
-    places = {identity: (place, True) for place, identity in enumerate(ids)}
-    pipe.consume_batches(call, row, lambda: consume({**scope, **pipe.unpack(row, places)}))
-
-
-def _row_code(scope: Scope, ids: list[int], null_ids: frozenset[int] = frozenset()) -> str:
-    return "(" + "".join([("None" if identity in null_ids else scope[identity].code) + ", " for identity in ids]) + ")"
+    pipe.produce_separately("join", node, scope, needed, consume, write)
 
 
 def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]) -> None:
@@ -278,7 +257,7 @@ def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]
     def insert(row: Scope) -> None:
         tests, key = _key(pipe, node.right_keys, node.key_types, row)
         code, found, _ = pipe.pack(row, wanted)
-        places.update({identity: (place, nullable) for identity, (place, nullable) in found.items()})
+        places.update(found)
         function.line(f"{entry} = {code}")
         function.line(f"{rows}.append({entry})")
         adding = f"{table}.setdefault({key}, []).append(({number}, {entry})); {table}_rows += 1"
@@ -300,17 +279,15 @@ def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]
         tests, key = _key(pipe, node.left_keys, node.key_types, row)
         match, found, held = module.fresh("m"), module.fresh("found"), module.fresh("h")
         function.line(f"{found} = False")
-        with function.block(
-            f"for {match} in {table}.get({key}, EMPTY)" + (f" if {tests} else EMPTY:" if tests else ":")
-        ):
+        with function.block(f"for {match} in {_bucket(pipe, table, tests, key, False)}:"):
             function.counted_yield_point()
             function.line(f"{held} = {match}[1]")
             both = {**row, **pipe.unpack(held, places)}
             with function.block(f"if {pipe.test(residual, both)}:" if residual is not None else "if True:"):
                 function.line(f"{found} = True; {marks}[{match}[0]] = 1")
-                function.line(f"push({_row_code(both, ids)})")
+                function.line(f"push({row_code(both, ids)})")
         if node.kind == "full":
-            function.line(f"if not {found}: push({_row_code(row, ids, right_ids)})")
+            function.line(f"if not {found}: push({row_code(row, ids, right_ids)})")
 
     _produce_side(pipe, node.left, scope, used | references(node.left_keys), probe)
     _push_unmarked(pipe, rows, marks, places, ids, left_ids)
@@ -323,7 +300,7 @@ def _push_unmarked(
     pair, row = pipe.module.fresh("q"), pipe.module.fresh("h")
     with pipe.function.loop(pair, f"enumerate({rows})"), pipe.function.block(f"if not {marks}[{pair}[0]]:"):
         pipe.function.line(f"{row} = {pair}[1]")
-        pipe.function.line(f"push({_row_code(pipe.unpack(row, places), ids, left_ids)})")
+        pipe.function.line(f"push({row_code(pipe.unpack(row, places), ids, left_ids)})")
 
 
 # ── lookups ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -350,7 +327,7 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
             with inner_function.block(f"if {tests + ' and ' if tests else ''}{key} == wanted:"):
                 inner_function.line(f"rows.append({inner_pipe.pack(row, wanted)[0]})")
 
-        with inner_function.spill_when_large("rows", "rows[-1]", inner_pipe.spilled(spilling.spill_rows, "rows")):
+        with inner_pipe.spilling_rows("rows"):
             inner_pipe.produce(node.input, inner, wanted | references(node.keys), compare)
         return "rows"
 
@@ -439,13 +416,7 @@ def _inner_loop(
 ) -> None:
     function = pipe.function
 
-    def joined(both: Scope) -> None:
-        if node.condition is None:
-            consume(both)
-            return
-        with function.block(f"if {pipe.test(node.condition, both)}:"):
-            consume(both)
-        _count_removed(pipe, node)
+    joined = partial(_if_joined, pipe, node, node.condition, consume)
 
     if memory is None:
         _produce_side(pipe, node.right, row, right_needed, joined)
@@ -493,10 +464,10 @@ def _left_loop_rows(pipe: Pipeline, node: NestedLoop, row: Scope, ids: list[int]
 
     def match(both: Scope) -> None:
         function.line("is_matched = True")
-        function.push(_row_code(both, ids))
+        function.push(row_code(both, ids))
 
     _inner_loop(pipe, node, row, frozenset(ids), None, match)
-    function.line(f"if not is_matched: push({_row_code(row, ids, frozenset(ids))})")
+    function.line(f"if not is_matched: push({row_code(row, ids, frozenset(ids))})")
 
 
 def _nested_loop_rows(pipe: Pipeline, node: NestedLoop, scope: Scope, ids: list[int]) -> None:
@@ -517,9 +488,9 @@ def _nested_loop_rows(pipe: Pipeline, node: NestedLoop, scope: Scope, ids: list[
             both = {**row, **pipe.unpack(match, places)}
             with function.block(f"if {pipe.test(condition, both)}:" if condition is not None else "if True:"):
                 function.line(f"{found} = True; {marks}[{place}] = 1")
-                function.line(f"push({_row_code(both, ids)})")
+                function.line(f"push({row_code(both, ids)})")
         if node.kind == "full":
-            function.line(f"if not {found}: push({_row_code(row, ids, right_ids)})")
+            function.line(f"if not {found}: push({row_code(row, ids, right_ids)})")
 
     _produce_side(pipe, node.left, scope, used, each)
     _push_unmarked(pipe, rows, marks, places, ids, left_ids)

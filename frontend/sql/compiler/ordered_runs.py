@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from frontend.sql.compiler.codegen import Scope
-from frontend.sql.compiler.ordering import produce_sort, row_key_code
+from frontend.sql.compiler.ordering import expressions_key_code, produce_sort
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.windows import produce_window
 from frontend.sql.executor import spilling
@@ -73,9 +73,7 @@ def _runs(
         function.line("run = []; run_key = None")
 
         def collect(row: Scope) -> None:
-            values = [(inner_pipe.value(key, row), key.type) for key in keys]
-            code = row_key_code(inner_pipe, [(value.code, kind, value.nullable) for value, kind in values], collators)
-            function.line(f"key = {code}")
+            function.line(f"key = {expressions_key_code(inner_pipe, keys, row, collators)}")
             with function.block("if key != run_key:"):
                 function.line(push_run)
                 function.line("run = []; run_key = key")
@@ -85,7 +83,7 @@ def _runs(
             function.line(f"run.append({packed})")
 
         inner_pipe.row_goal = SOME
-        with function.spill_when_large("run", "run[-1]", inner_pipe.spilled(spilling.spill_rows, "run")):
+        with inner_pipe.spilling_rows("run"):
             inner_pipe.produce(node.input, inner_scope, wanted, collect)
         function.line(push_run)
 

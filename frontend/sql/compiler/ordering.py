@@ -17,7 +17,7 @@ from typing import Any
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.expressions import is_atom, is_none
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
-from frontend.sql.executor import operators, sorting, spilling
+from frontend.sql.executor import operators, sorting
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort
 from frontend.sql.plan.walk import produced_columns, references
@@ -33,7 +33,7 @@ NEGATABLE = frozenset(
 
 
 def sort_key_code(
-    pipe: Pipeline, keys: tuple[logical.SortKey, ...], scope: Scope, *, nullable: bool = False
+    pipe: Pipeline, keys: Sequence[logical.SortKey], scope: Scope, *, nullable: bool = False
 ) -> tuple[str, bool]:
     """Return (source of a row's sort key, whether to sort in reverse).
 
@@ -61,24 +61,17 @@ def sort_key_code(
                 value = f"{pipe.module.bind(operators.Descending, 'Descending')}({value})"
         if nullable:
             # In the direction of the sort, NULL comes last if its marker is greater than 0.
-            last = not key.nulls_first
-            if reverse:
-                last = not last
+            last = key.nulls_first == reverse
             mark = pipe.module.bind(operators.NULL_HIGH if last else operators.NULL_LOW, "null")
             value = f"({mark} if {is_none(before or code)} else (0, {value}))"
         parts.append(value)
     return (parts[0] if len(parts) == 1 else f"({', '.join(parts)})"), reverse
 
 
-def produce_sort(pipe: Pipeline, node: logical.Sort, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Emit code that collects all input rows, sorts them and loops over the result."""
-    _sorted(pipe, node, scope, needed, consume, None)
-
-
-def _sorted(
-    pipe: Pipeline, node: logical.Sort, scope: Scope, needed: Needed, consume: Consume, bound: str | None
+def produce_sort(
+    pipe: Pipeline, node: logical.Sort, scope: Scope, needed: Needed, consume: Consume, bound: str | None = None
 ) -> None:
-    """Emit a sort. `bound` is the source of the number of rows needed (top-N), or None for all rows."""
+    """Emit a sort and a loop over its result. `bound` is the source of the number of rows needed (top-N), if any."""
     function, module = pipe.function, pipe.module
     rows, row = module.fresh("rows"), module.fresh("r")
     wanted = needed & produced_columns(node.input)
@@ -110,8 +103,7 @@ def _sorted(
             else:
                 function.line(f"{rows}.append(({key}, {code}))")
             return
-        name = module.fresh("y")
-        function.line(f"{name} = {key}")
+        name = function.local(key, "y")
         comparison = ">" if reverse else "<"
         with function.block(f"if {worst} is None or {name} {comparison} {worst}:"):
             function.line(f"{rows}.append(({name}, {code}))")
@@ -133,13 +125,10 @@ def _sorted(
         function.line(f"{instrument}.record_sort({rows}, {'False' if bound is None else f'{worst} is not None'})")
     call = f"{module.bind(sorting.sort_rows, 'sort_rows')}({rows}, {module.bind(order, 'order')})"
     function.line(f"{rows} = {pipe.call(call)}")
-    if not bare:
-        pair = module.fresh("q")
-        with function.loop(pair, rows):
-            function.line(f"{row} = {pair}[1]")
-            consume({**scope, **pipe.unpack(row, layout)})
-        return
-    with function.loop(row, rows):
+    item = row if bare else module.fresh("q")
+    with function.loop(item, rows):
+        if not bare:
+            function.line(f"{row} = {item}[1]")
         consume({**scope, **pipe.unpack(row, layout)})
 
 
@@ -148,11 +137,9 @@ def _stop_after(pipe: Pipeline, node: PresortedSort, scope: Scope, seen: str, en
 
     When those keys change after enough rows have been seen, no later row can be in the result.
     """
-    keys = [(pipe.value(key.expression, scope), key.expression.type) for key in node.keys[: node.presorted]]
-    collators = [key.collator for key in node.keys[: node.presorted]]
-    code = row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in keys], collators)
-    name = pipe.module.fresh("y")
-    pipe.function.line(f"{name} = {code}")
+    keys = node.keys[: node.presorted]
+    code = expressions_key_code(pipe, [key.expression for key in keys], scope, [key.collator for key in keys])
+    name = pipe.function.local(code, "y")
     with pipe.function.block(f"if {name} != {seen}_key:"):
         pipe.function.line(enough)
         pipe.function.line(f"{seen}_key = {name}")
@@ -188,31 +175,33 @@ def row_key_code(
     return parts[0] if len(parts) == 1 else f"({', '.join(parts)})"
 
 
+def expressions_key_code(
+    pipe: Pipeline, keys: Sequence[logical.Expression], scope: Scope, collators: Sequence[Collator | None] = ()
+) -> str:
+    """Return the `row_key_code` of the values of these expressions."""
+    values = [(pipe.value(key, scope), key.type) for key in keys]
+    return row_key_code(pipe, [(value.code, kind, value.nullable) for value, kind in values], collators)
+
+
 def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit DISTINCT or DISTINCT ON, which keeps the first of each group of equal rows, in input order."""
-    function, module = pipe.function, pipe.module
-    seen = module.fresh("seen")
-    function.line(f"{seen} = set()")
-    name = module.fresh("y")
-    function.line(f"{name} = None")
+    function = pipe.function
+    seen, name = function.local("set()", "seen"), function.local("None", "y")
 
     def first(inner: Scope) -> None:
         if node.on is not None:
-            bindings = [(pipe.value(expression, inner), expression.type) for expression in node.on]
+            key = expressions_key_code(pipe, node.on, inner)
         else:
-            bindings = [(inner[column.id], column.type) for column in node.columns]
-        key = (
-            row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in bindings])
-            if bindings
-            else "()"
-        )
+            key = row_key_code(
+                pipe, [(inner[each.id].code, each.type, inner[each.id].nullable) for each in node.columns]
+            )
         function.line(f"{name} = {key}")
         with function.block(f"if {name} not in {seen}:"):
             function.line(f"{seen}.add({name})")
             consume(inner)
 
     used = references(node.on) if node.on is not None else produced_columns(node)
-    with function.spill_when_large(seen, name, pipe.spilled(spilling.spill_set, seen), hashed=True):
+    with pipe.spilling_set(seen, name):
         pipe.produce(node.input, scope, needed | used, first)
 
 
@@ -242,16 +231,11 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
         if node.offset is not None:
             with function.block(f"if {skip} > 0:"):
                 function.line(f"{skip} -= 1")
-            with function.block("else:"):
-                take(inner)
-        else:
-            take(inner)
-
-    def take(inner: Scope) -> None:
-        consume(inner)
-        if node.count is not None:
-            function.line(f"{count} -= 1" if not nullable else f"if {count} is not None: {count} -= 1")
-            function.line(f"if {count} == 0: raise {stop}")
+        with nullcontext() if node.offset is None else function.block("else:"):
+            consume(inner)
+            if node.count is not None:
+                function.line(f"{count} -= 1" if not nullable else f"if {count} is not None: {count} -= 1")
+                function.line(f"if {count} == 0: raise {stop}")
 
     nullable = node.count is None or not (isinstance(node.count, logical.Constant) and node.count.value is not None)
     with function.block(f"if {count} != 0:"):
@@ -259,12 +243,10 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
             if node.count is not None:
                 goal = f"({count} + {skip})" if node.offset is not None else count
                 if nullable:
-                    name = module.fresh("goal")
-                    function.line(f"{name} = {goal} if {count} is not None else {1 << 60}")
-                    goal = name
+                    goal = function.local(f"{goal} if {count} is not None else {1 << 60}", "goal")
             if goal is not None and isinstance(node.input, logical.Sort) and ENABLED.top_n_sort:
                 with pipe.plans.instrumented(pipe, node.input, counted) as watching:
-                    _sorted(pipe, node.input, scope, needed, watching, goal)
+                    produce_sort(pipe, node.input, scope, needed, watching, goal)
             else:
                 pipe.row_goal = goal or inherited_goal
                 pipe.produce(node.input, scope, needed, counted)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
-from frontend.sql.compiler.codegen import Binding, Function, Module
-from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.compiler.codegen import Module, row_bindings
+from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
@@ -24,18 +24,16 @@ KeyFunction = Callable[[Row, "Context"], tuple[Any, ...]]
 
 def _key_functions(target: logical.WriteTarget, keys: Sequence[logical.BoundKey]) -> list[KeyFunction]:
     """Compile each key into a function of the target's row. Partitions of one level usually share a function."""
-    from frontend.sql.compiler.plan import PlanCompiler
 
     distinct: list[tuple[logical.Expression | None, ...]] = []
     for key in keys:
         if key.parts not in distinct:
             distinct.append(key.parts)
     module = Module(plain=True)
-    scope = {identity: Binding(f"row[{place}]") for place, identity in enumerate(target.row_ids) if identity}
+    scope = row_bindings("row", target.row_ids)
     for number, parts in enumerate(distinct):
-        function = Function(module, f"key{number}", ["row", "context"], "plain")
-        expressions = Expressions(function, PlanCompiler(module, False))
-        function.finish(f"({''.join([expressions.code(part, scope) + ', ' for part in parts if part is not None])})")
+        function, expressions = plain_function(f"key{number}", ["row", "context"], module)
+        function.finish(expressions.tuple_of([part for part in parts if part is not None], scope))
     names = module.execute(f"partition key of {target.table.name}")
     return [names[f"key{distinct.index(key.parts)}"] for key in keys]
 

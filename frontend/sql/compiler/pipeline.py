@@ -19,10 +19,12 @@ ids of the node's columns that operators above it use, and `consume(scope)` emit
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.sql.compiler.codegen import Binding, Function, FunctionKind, Module, Scope
+from frontend.sql.compiler.codegen import Binding, Function, FunctionKind, Module, Scope, row_bindings, row_code
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.executor import operators, prefetching, spilling
 from frontend.sql.plan import logical, walk
@@ -64,6 +66,7 @@ class Pipeline:
         self.function = function
         self.module: Module = function.module
         self.expressions = Expressions(function, plans)
+        self.value, self.code, self.test = self.expressions.value, self.expressions.code, self.expressions.test
         self.row_goal: str | None = None
         self.filter_columns: Needed | None = None  # Columns used by a filter directly above a scan.
         self.restored_later: list[str] = []  # Code that decodes the other columns, for rows that pass.
@@ -92,23 +95,12 @@ class Pipeline:
         self.plans.reads = True
         return self.function.need("reader")
 
-    def value(self, expression: logical.Expression, scope: Scope) -> Binding:
-        return self.expressions.value(expression, scope)
-
     def stored(self, expression: logical.Expression, scope: Scope) -> Binding:
         """Return the expression's binding, first assigning it to a local unless it is cheap to repeat."""
         binding = self.value(expression, scope)
         if binding.base or is_atom(binding.code):
             return binding
-        name = self.module.fresh("x")
-        self.function.line(f"{name} = {binding.code}")
-        return Binding(name, binding.nullable)
-
-    def code(self, expression: logical.Expression, scope: Scope) -> str:
-        return self.expressions.code(expression, scope)
-
-    def test(self, expression: logical.Expression, scope: Scope) -> str:
-        return self.expressions.test(expression, scope)
+        return Binding(self.function.local(binding.code), binding.nullable)
 
     def attempted(self, emit: Callable[[], str]) -> str:
         """Return a local that holds the value of the source that `emit` returns, or None if evaluating it fails.
@@ -121,21 +113,24 @@ class Pipeline:
         self.function.line(f"except {self.module.bind(SqlError, 'SqlError')}: {name} = None")
         return name
 
-    def call(self, code: str, runtime: bool = True) -> str:
-        """Return source that runs the generator call `code` to completion and evaluates to its result.
-
-        Args:
-            runtime: True if the callee is an executor library function, which is always a generator. False if it is
-                generated code, which is an ordinary function in a plan that is compiled without generators.
-        """
+    def call(self, code: str) -> str:
+        """Return source that runs the generator call `code` to completion and evaluates to its result."""
         if self.function.kind != "plain":
             return f"(yield from {code})"
-        return f"{self.module.bind(operators.run_to_end, 'run_to_end')}({code})" if runtime else code
+        return f"{self.module.bind(operators.run_to_end, 'run_to_end')}({code})"
 
     def spilled(self, spill: Callable[..., Any], collection: str, *arguments: str) -> str:
         """Return the source of a statement that replaces `collection` by a disk-backed one, by calling `spill`."""
         name = self.module.bind(spill, spill.__name__)
         return f"{collection} = yield from {name}({', '.join(['state', collection, *arguments])})"
+
+    def spilling_rows(self, rows: str) -> AbstractContextManager[None]:
+        """Make the code emitted in this context spill the list `rows` when it is too large."""
+        return self.function.spill_when_large(rows, f"{rows}[-1]", self.spilled(spilling.spill_rows, rows))
+
+    def spilling_set(self, seen: str, newest: str) -> AbstractContextManager[None]:
+        """Make the code emitted in this context spill the set `seen` when it is too large."""
+        return self.function.spill_when_large(seen, newest, self.spilled(spilling.spill_set, seen), hashed=True)
 
     # ── rows as values ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -149,12 +144,8 @@ class Pipeline:
         if len(bases) == 1 and (base := next(iter(bases))):
             places = {identity: (scope[identity].place, scope[identity].nullable) for identity in ordered}
             return base, places, max(scope[identity].place for identity in ordered) + 1
-        code = "(" + "".join([scope[identity].code + ", " for identity in ordered]) + ")"
-        return (
-            code,
-            {identity: (place, scope[identity].nullable) for place, identity in enumerate(ordered)},
-            len(ordered),
-        )
+        places = {identity: (place, scope[identity].nullable) for place, identity in enumerate(ordered)}
+        return row_code(scope, ordered), places, len(ordered)
 
     def unpack(self, variable: str, places: dict[int, tuple[int, bool]], nullable: bool = False) -> Scope:
         """Return the bindings of the columns in the row `variable`.
@@ -176,17 +167,16 @@ class Pipeline:
         Return (the list's name, {column id: (index in the row, whether it can be NULL)}).
         """
         function = self.function
-        rows = self.module.fresh("rows")
+        rows = function.local("[]", "rows")
         wanted = frozenset(needed) & produced_columns(node)
         places: dict[int, tuple[int, bool]] = {}
-        function.line(f"{rows} = []")
 
         def consume(inner: Scope) -> None:
             code, found, _ = self.pack(inner, wanted)
             places.update(found)
             function.line(f"{rows}.append({code})")
 
-        with function.spill_when_large(rows, f"{rows}[-1]", self.spilled(spilling.spill_rows, rows)):
+        with self.spilling_rows(rows):
             self.produce(node, scope, wanted, consume)
         return rows, places
 
@@ -230,11 +220,20 @@ class Pipeline:
         The code that `build` emits adds a row to the batch with `push`.
         """
 
-        def write(pipe: Pipeline, inner: Scope) -> None:
-            build(pipe, inner)
-
-        name, arguments = self.sub_function(hint, "rows", nodes, scope, write)
+        name, arguments = self.sub_function(hint, "rows", nodes, scope, build)
         return f"{name}({', '.join(['state', *arguments])})"
+
+    def push_rows(self, node: logical.Plan, scope: Scope, ids: list[int]) -> None:
+        """Emit code that outputs the columns `ids` of each row of `node`."""
+        self.produce(node, scope, ids, lambda row: self.function.push(row_code(row, ids)))
+
+    def produce_separately(
+        self, hint: str, node: logical.Plan, scope: Scope, needed: Needed, consume: Consume, write: Callable[..., None]
+    ) -> None:
+        """Emit `node` as a separate function and a loop over its rows. `write` emits the body, like `push_rows`."""
+        ids, row = sorted(needed & produced_columns(node)), self.module.fresh("r")
+        call = self.rows_function(hint, node, scope, lambda pipe, inner: write(pipe, node, inner, ids))
+        self.consume_batches(call, row, lambda: consume(scope | row_bindings(row, ids)))
 
     def may_compute_ahead(self, early: object = (), late: object = ()) -> bool:
         """Check whether the store is remote, and no result shows that `produce_prefetching` changes the order of calls.
@@ -280,13 +279,8 @@ class Pipeline:
         name, outer = self.sub_function("ahead", "rows", (node, derived.expressions), scope, write, ("goal",))
         call = f"{name}({', '.join(['state', str(None if goal == SOME else goal), *outer])})"
         prefetch = derived.prefetch("[each[-1] for each in batch]")
-        columns = self.unpack(row, {identity: (place, True) for place, identity in enumerate(ids)})
-        self.consume_batches(
-            call,
-            row,
-            lambda: consume({**scope, **columns}, f"{row}[-1]"),
-            lambda rows: self.prefetching(rows, prefetch),
-        )
+        found = scope | row_bindings(row, ids)
+        self.consume_batches(call, row, lambda: consume(found, f"{row}[-1]"), partial(self.prefetching, call=prefetch))
 
     def prefetching(self, items: str, call: str) -> str:
         """Return source that iterates over `items`, and evaluates `call` ahead of each `batch` of them."""

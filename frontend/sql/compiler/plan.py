@@ -29,7 +29,7 @@ from frontend.sql.compiler import (
     windows,
 )
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
-from frontend.sql.compiler.expressions import Expressions, is_none
+from frontend.sql.compiler.expressions import Expressions, is_hashable_comparison, is_none
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.executor import operators, values
 from frontend.sql.executor.instrumentation import Instrument
@@ -98,10 +98,7 @@ def compile_plan(
     else:
 
         def run_inline(state: ExecutionState) -> Batch:
-            rows: Batch = []
-            for batch in function(state):
-                rows.extend(batch)
-            return rows
+            return [row for batch in function(state) for row in batch]
 
     return CompiledPlan(
         inline, run_inline, run, statement.columns, compiler.module.source(), statement, compiler.instruments
@@ -127,8 +124,7 @@ def compile_new_row(insert: logical.Insert) -> Callable[[ExecutionState], list[A
 
     pipe.produce(insert.source, {}, walk.references(insert.values), consume)
     function.preamble.insert(0, f"state.frame = [{', '.join(module.frame)}]")
-    function.finish()
-    return module.execute("new row")["new_row"]  # type: ignore[no-any-return]
+    return function.compile("new row")
 
 
 def refuse(
@@ -165,12 +161,7 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
             if ignore_scans:
                 continue
             path = item.path
-            if (
-                not isinstance(path, AccessPath)
-                or not path.unique
-                or path.many is not None
-                or path.many_array is not None
-            ):
+            if not isinstance(path, AccessPath) or not path.unique or scans.has_list(path):
                 return False
         elif isinstance(item, logical.Values):
             if item.repeated or len(item.rows) > INLINE_ROWS_MAX:
@@ -346,19 +337,18 @@ class PlanCompiler:
             used = [item.table.oid for item in nodes if isinstance(item, logical.Scan | logical.WriteTarget)]
             tables, transaction = module.bind(frozenset(used), "tables"), function.need("transaction")
             function.preamble.append(f"{transaction}.tables_in_use += ({tables},)")
-            function.finally_run(f"state.reader = None; {transaction}.stop_using({tables})")
+            function.wrap_in_try(f"finally: state.reader = None; {transaction}.stop_using({tables})")
         if module.plain and module.is_remote and (self.reads or statement.writes):
             _make_repeatable(function, is_volatile=statement.volatile)
         if self.tables and not module.plain:
             # An unfinished WITH query references the state. Break the cycle, which would keep its rows and files alive.
-            function.finally_run(f"{function.need('frame')}.clear()")
+            function.wrap_in_try(f"finally: {function.need('frame')}.clear()")
         if module.frame:
             function.preamble.insert(0, f"state.frame = [{', '.join(module.frame)}]")
         if self.instrument:
             made = module.bind(Instrument, "Instrument")
             function.preamble.insert(0, f"state.instruments = [{made}() for _ in range({len(self.instruments)})]")
-        function.finish()
-        return module.execute(statement.command)["run"]  # type: ignore[no-any-return]
+        return function.compile(statement.command)
 
     def _row(self, scope: Scope, ids: list[int]) -> str:
         bindings = [scope[identity] for identity in ids]
@@ -522,9 +512,7 @@ class PlanCompiler:
             ENABLED.hashed_subqueries
             and not expression.all
             and single
-            and is_plain_equality(expression.comparison)
-            and isinstance(expression.comparison, logical.Call)
-            and all(isinstance(argument, logical.CaseValue) for argument in expression.comparison.arguments)
+            and is_hashable_comparison(expression.comparison)
         )
         key = hash_key(plan.columns[0].type) if plain else None
         hashed_rows = not single and not expression.all and _is_row_equality(expression.comparison, len(ids))

@@ -15,7 +15,8 @@ from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import unsupported
 from frontend.evaluation import costs
-from frontend.sql.compiler.codegen import Binding, Scope
+from frontend.sql.compiler.codegen import Binding, Scope, row_bindings, row_code
+from frontend.sql.compiler.expressions import with_types
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling
 from frontend.sql.executor.cte_rows import CteRows
@@ -107,19 +108,16 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
         _produce_repeated(pipe, node, scope, wanted, consume)
         return
     if len(node.rows) == 1:
-        found = dict(scope)
-        for place, column in wanted:
-            found[column.id] = pipe.stored(node.rows[0][place], scope)
-        consume(found)
+        consume(scope | {column.id: pipe.stored(node.rows[0][place], scope) for place, column in wanted})
         return
     row = module.fresh("r")
     if pipe.plans.calls_routines and walk.is_volatile(node):  # A routine sees what was done with the earlier rows.
 
         def push_each(lazy: Pipeline, inner: Scope) -> None:
             for line in node.rows:
-                lazy.function.push("(" + "".join([lazy.code(line[place], inner) + ", " for place, _ in wanted]) + ")")
+                lazy.function.push(lazy.expressions.tuple_of([line[place] for place, _ in wanted], inner))
 
-        columns = pipe.unpack(row, {column.id: (at, True) for at, (_, column) in enumerate(wanted)})
+        columns = row_bindings(row, [column.id for _, column in wanted])
         pipe.consume_batches(
             pipe.rows_function("values", node, scope, push_each), row, lambda: consume(scope | columns)
         )
@@ -130,26 +128,18 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
         nullable = [any(line[at] is None for line in rows) for at in range(len(wanted))]
         listed = module.bind(rows, "rows")
     else:
-        listed = module.fresh("rows")
         # Rows are evaluated in order, which preserves the order of errors and volatile calls.
-        if len(node.rows) <= VALUES_CODE_MAX or function.kind == "plain":
-            lines = []
-            for line in node.rows:
-                bindings = [pipe.value(line[place], scope) for place, _ in wanted]
-                nullable = [old or new.nullable for old, new in zip(nullable, bindings, strict=True)]
-                lines.append("(" + "".join([binding.code + ", " for binding in bindings]) + ")")
-            function.line(f"{listed} = [{', '.join(lines)}]")
-        else:
-            function.line(f"{listed} = []")
-            for line in node.rows:
-                bindings = [pipe.value(line[place], scope) for place, _ in wanted]
-                nullable = [old or new.nullable for old, new in zip(nullable, bindings, strict=True)]
-                function.line(f"{listed}.append(({''.join([binding.code + ', ' for binding in bindings])}))")
+        lines = []
+        for line in node.rows:
+            bindings = [pipe.value(line[place], scope) for place, _ in wanted]
+            nullable = [old or new.nullable for old, new in zip(nullable, bindings, strict=True)]
+            lines.append("(" + "".join([binding.code + ", " for binding in bindings]) + ")")
+        is_short = len(lines) <= VALUES_CODE_MAX or function.kind == "plain"
+        listed = function.local(f"[{', '.join(lines)}]" if is_short else "[]", "rows")
+        for code in () if is_short else lines:
+            function.line(f"{listed}.append({code})")
     with function.loop(row, listed):
-        found = dict(scope)
-        for at, (_, column) in enumerate(wanted):
-            found[column.id] = Binding(f"{row}[{at}]", nullable[at], row, at)
-        consume(found)
+        consume(scope | pipe.unpack(row, {column.id: (at, nullable[at]) for at, (_, column) in enumerate(wanted)}))
 
 
 def _produce_repeated(
@@ -168,23 +158,23 @@ def _produce_repeated(
 
     computed = [(column, walk.rewrite(node.rows[0][place], member)) for place, column in wanted]
     with pipe.function.loop(row, "state.parameters"):
-        found = dict(scope)
-        for column, expression in computed:
-            found[column.id] = pipe.stored(expression, {**scope, **given})
-        consume(found)
+        consume(scope | {column.id: pipe.stored(expression, scope | given) for column, expression in computed})
+
+
+def _scanned(node: ColumnarScan | logical.VirtualScan | logical.CteScan, row: str) -> Scope:
+    """Bind the node's columns to their positions in the variable `row`."""
+    pairs = zip(node.columns, node.positions, strict=True)
+    return {column.id: Binding(f"{row}[{place}]", True, row, place) for column, place in pairs if place is not None}
 
 
 def produce_columnar(pipe: Pipeline, node: ColumnarScan, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit a loop over the rows that DuckDB has returned."""
     function, row, batch = pipe.function, pipe.module.fresh("r"), pipe.module.fresh("c")
-    found = dict(scope)
     for column, position in zip(node.columns, node.positions, strict=True):
-        if position is not None:
-            found[column.id] = Binding(f"{row}[{position}]", True, row, position)
-        elif column.id in needed:
+        if position is None and column.id in needed:
             raise unsupported(f'reading "{column.name}" from columns')
     with function.block(f"for {batch} in state.parameters[{node.slot}].batches():"), function.loop(row, batch):
-        consume(found)
+        consume(scope | _scanned(node, row))
 
 
 def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -193,28 +183,24 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
     row = module.fresh("r")
     relation = module.bind(node.relation, "relation")
 
-    def emit() -> None:
-        found = dict(scope)
-        for column, position in zip(node.columns, node.positions, strict=True):
-            found[column.id] = Binding(f"{row}[{position}]", True, row, position)
-        consume(found)
+    inner = scope | _scanned(node, row)
 
     if isinstance(node.path, VirtualPath) and node.path.key is not None:
         position, value = node.path.key
         method = "lookup_any" if node.path.key_is_array else "lookup"
         found = f"{relation}.{method}({position}, {pipe.code(value, scope)}, {function.need('context')})"
         with function.loop(row, found):
-            emit()
+            consume(inner)
         return
     if not isinstance(node.path, VirtualPath):
         with function.loop(row, f"{relation}.rows({function.need('context')})"):
-            emit()
+            consume(inner)
         return
     condition = module.bind(Condition, "Condition")
     flattened = module.bind(operators.flattened, "flattened")
     conditions = []
     for item in node.path.conditions:
-        values = "(" + "".join([pipe.code(value, scope) + ", " for value in item.values]) + ")"
+        values = pipe.expressions.tuple_of(item.values, scope)
         if item.array is not None:
             values = f"{flattened}({pipe.code(item.array, scope)})"
         conditions.append(f"{condition}({item.position}, {item.operator!r}, {values}), ")
@@ -229,7 +215,7 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
     batch = module.fresh("c")
     with function.block(f"for {batch} in {relation}.batches({function.need('context')}, {reading}):"):
         with function.block(f"for {row} in {batch}:"):
-            emit()
+            consume(inner)
         function.yield_point()
 
 
@@ -249,13 +235,7 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
     if implementation is None:
         raise unsupported(f"function {call.signature}")
     is_one_record = isinstance(implementation, registry.ScalarImplementation)
-    function: Any = implementation.call
-    if implementation.typed:
-        function = partial(
-            function,
-            argument_types=tuple([argument.type for argument in call.arguments]),
-            result_type=call.type,
-        )
+    function = with_types(implementation, call.arguments, call.type)
     if isinstance(implementation, registry.SetReturningImplementation) and implementation.columns:
         function = partial(
             function, columns=tuple([(column.name, column.type, column.typmod) for column in call.columns])
@@ -305,12 +285,10 @@ def produce_function_scan(
     ]
     spreads = [isinstance(call, logical.SetReturningCall) and bool(call.columns) for call in node.calls]
     row = module.fresh("r")
-    names: dict[int, Binding] = {}
+    names = row_bindings(row, [column.id for column in node.columns])
     if len(calls) == 1 and not node.ordinality:
         source = calls[0]
         if spreads[0]:
-            for place, column in enumerate(node.columns):
-                names[column.id] = Binding(f"{row}[{place}]", True, row, place)
             source = f"{module.bind(operators.spread_rows, 'spread')}({source}, {widths[0]})"
         elif node.columns:
             never_null = isinstance(node.calls[0], logical.SetReturningCall) and node.calls[0].signature.startswith(
@@ -321,8 +299,6 @@ def produce_function_scan(
         zipped = module.bind(operators.zip_function_rows, "zip_function_rows")
         spread = "(" + "".join([f"{width if spreads[at] else 0}, " for at, width in enumerate(widths)]) + ")"
         source = f"{zipped}(({', '.join(calls)},), {spread}, {node.ordinality})"
-        for place, column in enumerate(node.columns):
-            names[column.id] = Binding(f"{row}[{place}]", True, row, place)
     with function.loop(row, source):
         consume({**scope, **names})
 
@@ -356,8 +332,7 @@ def produce_project_set(
         else:
             zipped = module.bind(operators.zip_longest, "zip_longest")
             source = f"{zipped}({', '.join([code for _, code in sets])})"
-            for place, (identity, _) in enumerate(sets):
-                found[identity] = Binding(f"{row}[{place}]", True, row, place)
+            found |= row_bindings(row, [identity for identity, _ in sets])
         with function.loop(row, source):
             consume(found)
 
@@ -412,17 +387,11 @@ def _complete(pipe: Pipeline, cte: int) -> None:
 
 def _new_version(pipe: Pipeline) -> Binding:
     """Return the binding of a new, unique value for `logical.CteScan.version`."""
-    name = pipe.module.fresh("version")
-    pipe.function.line(f"{name} = object()")
-    return Binding(name, False)
-
-
-def _row_of(plan: logical.Plan, scope: Scope) -> str:
-    return f"({''.join([scope[column.id].code + ', ' for column in plan.columns])})"
+    return Binding(pipe.function.local("object()", "version"), False)
 
 
 def _common_rows(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
-    pipe.produce(cte.plan, scope, produced_columns(cte.plan), lambda row: pipe.function.push(_row_of(cte.plan, row)))
+    pipe.push_rows(cte.plan, scope, [column.id for column in cte.plan.columns])
 
 
 def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
@@ -435,18 +404,13 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
 
     def gather(plan: logical.Plan, inner: Scope) -> None:
         def consume(row: Scope) -> None:
-            function.line(f"row = {_row_of(plan, row)}")
+            function.line(f"row = {row_code(row, [column.id for column in plan.columns])}")
             with function.block(f"if (key := {key_of}(row)) not in seen:") if cte.distinct else nullcontext():
                 function.line("seen.add(key); fresh.append(row)" if cte.distinct else "fresh.append(row)")
                 function.push("row")  # Push now: a LIMIT may stop an endless iteration.
 
         function.line("fresh = []")
-        with (
-            function.spill_when_large("fresh", "fresh[-1]", pipe.spilled(spilling.spill_rows, "fresh")),
-            function.spill_when_large("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
-            if cte.distinct
-            else nullcontext(),
-        ):
+        with pipe.spilling_rows("fresh"), pipe.spilling_set("seen", "key") if cte.distinct else nullcontext():
             pipe.produce(plan, inner, produced_columns(plan), consume)
 
     gather(cte.plan, scope)
@@ -461,9 +425,7 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
 def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit a scan of a WITH query's rows, or of the working table inside its recursive term."""
     row = pipe.module.fresh("r")
-    found = dict(scope)
-    for column, position in zip(node.columns, node.positions, strict=True):
-        found[column.id] = Binding(f"{row}[{position}]", True, row, position)
+    found = scope | _scanned(node, row)
     _complete(pipe, node.cte)
     rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[node.cte]}]"
     pipe.consume_batches(f"{rows}.{'all' if pipe.module.plain else 'batches'}(state)", row, lambda: consume(found))

@@ -8,9 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
-from frontend.sql.compiler.expressions import Expressions
-from frontend.sql.compiler.plan import PlanCompiler
+from frontend.sql.compiler.codegen import Function, Module, Scope, row_bindings
+from frontend.sql.compiler.expressions import Expressions, plain_function
 from frontend.sql.plan import logical
 
 if TYPE_CHECKING:
@@ -21,25 +20,19 @@ if TYPE_CHECKING:
 Row = Sequence[Any]
 
 
-def _begin(table: Table, context: Context) -> tuple[Module, Function, Expressions, Scope]:
+def _begin(table: Table, context: Context) -> tuple[Function, Expressions, Scope]:
     """Start generating a function of a row, in which each column's id is its attribute number."""
     module = Module(plain=True)
-    function = Function(module, "compute", ["row", f"context={module.bind(context, 'context')}"], "plain")
-    scope: Scope = {
-        column.number: Binding(f"row[{column.number - 1}]") for column in table.columns if not column.dropped
-    }
-    return module, function, Expressions(function, PlanCompiler(module, False)), scope
+    function, compiler = plain_function("compute", ["row", f"context={module.bind(context, 'context')}"], module)
+    return function, compiler, row_bindings("row", [0 if column.dropped else column.number for column in table.columns])
 
 
 def row_values(
     table: Table, expressions: Sequence[logical.Expression], context: Context
 ) -> Callable[[Row], tuple[Any, ...]]:
     """Compile a function that returns the tuple of the expressions' values for a row."""
-    module, function, compiler, scope = _begin(table, context)
-    codes = [compiler.code(expression, scope) for expression in expressions]
-    function.finish(f"({', '.join(codes)},)")
-    values: Callable[[Row], tuple[Any, ...]] = module.execute(f"expressions of {table.name}")["compute"]
-    return values
+    function, compiler, scope = _begin(table, context)
+    return function.compile(f"expressions of {table.name}", compiler.tuple_of(expressions, scope))
 
 
 def start_values(expressions: Sequence[logical.Expression]) -> Callable[[ExecutionState], tuple[Any, ...]]:
@@ -47,20 +40,15 @@ def start_values(expressions: Sequence[logical.Expression]) -> Callable[[Executi
 
     The function uses the state's parameters and context, and returns the tuple of values.
     """
-    module = Module(plain=True)
-    function = Function(module, "compute", ["state"], "plain")
-    compiler = Expressions(function, PlanCompiler(module, False))
-    codes = [compiler.code(expression, {}) for expression in expressions]
-    if module.frame:
-        function.preamble.insert(0, f"state.frame = [{', '.join(module.frame)}]")
-    function.finish(f"({', '.join(codes)},)")
-    values: Callable[[ExecutionState], tuple[Any, ...]] = module.execute("probe")["compute"]
-    return values
+    function, compiler = plain_function("compute", ["state"])
+    values = compiler.tuple_of(expressions, {})
+    if frame := function.module.frame:
+        function.preamble.insert(0, f"state.frame = [{', '.join(frame)}]")
+    return function.compile("probe", values)
 
 
 def row_test(table: Table, conditions: Sequence[logical.Expression], context: Context) -> Callable[[Row], bool]:
     """Compile a function that checks whether any of the conditions is TRUE (not NULL) for a row."""
-    module, function, compiler, scope = _begin(table, context)
-    function.finish(" or ".join([compiler.test(condition, scope) for condition in conditions]))
-    test: Callable[[Row], bool] = module.execute(f"row filter of {table.name}")["compute"]
-    return test
+    function, compiler, scope = _begin(table, context)
+    tests = [compiler.test(condition, scope) for condition in conditions]
+    return function.compile(f"row filter of {table.name}", " or ".join(tests))

@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -37,7 +37,7 @@ from frontend.evaluation.large_values import check_value_size, value_bytes
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.exclusion import Exclusion
-from frontend.sql.compiler.expressions import Expressions, is_atom
+from frontend.sql.compiler.expressions import is_atom, plain_function
 from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.executor import key_ranges
@@ -178,11 +178,17 @@ class RowWriter:
         self.delete: Callable[..., None] = names["delete"]
         self.insert_many: Callable[..., int] = names["insert_many"]
         self.source = module.source()
-        self._updaters: dict[frozenset[int], Callable[..., bytes]] = {}
-        self._generators: dict[frozenset[int] | None, Callable[..., None]] = {}
-        self._conflicts: dict[tuple[int, ...], Callable[..., bytes | None]] = {}
-        self._entries: dict[int, Callable[..., tuple[bytes, bytes, bool] | None]] = {}
-        self._unique_keys: dict[frozenset[int] | None, Callable[..., list[bytes]]] = {}
+        self._variants: dict[tuple[object, Hashable], Callable[..., Any]] = {}
+
+    def _variant(self, write: Callable[[_WriterSource, Any], None], argument: Hashable) -> Callable[..., Any]:
+        """Return the function that a method of `_WriterSource` generates for `argument`, compiling it on first use."""
+        found = self._variants.get((write, argument))
+        if found is None:
+            source = _WriterSource(self, Module(plain=True))
+            write(source, argument)
+            names = source.module.execute(f"writer of {self.table.name}")
+            found = self._variants[write, argument] = names[source.expressions.function.name]
+        return found
 
     @property
     def stores_batches(self) -> bool:
@@ -223,11 +229,7 @@ class RowWriter:
             changed: The attributes that an UPDATE assigns, or None for an INSERT.
             with_rows: Also fetch the rows that they conflict with.
         """
-        keys_of = self._unique_keys.get(changed)
-        if keys_of is None:
-            module = Module(plain=True)
-            _WriterSource(self, module).write_unique_keys(self.checked_keys(changed))
-            keys_of = self._unique_keys[changed] = module.execute(f"writer of {self.table.name}")["unique_keys"]
+        keys_of = self._variant(_WriterSource.write_unique_keys, changed)
         prefetch_keys(transaction, keys_of(filter(None, rows), context), with_rows=with_rows)
 
     def generate(self, key: bytes | None, row: Row, context: Context, changed: frozenset[int] | None) -> None:
@@ -235,24 +237,14 @@ class RowWriter:
 
         An UPDATE passes the old row's key and the attributes that it assigns. An INSERT passes None for both.
         """
-        found = self._generators.get(changed)
-        if found is None:
-            module = Module(plain=True)
-            _WriterSource(self, module).write_generate(changed)
-            found = self._generators[changed] = module.execute(f"writer of {self.table.name}")["generate"]
-        found(row, context)
+        self._variant(_WriterSource.write_generate, changed)(row, context)
 
     def updater(self, changed: frozenset[int]) -> Callable[..., bytes]:
         """Return the update function for statements that assign the attributes `changed`.
 
         The function takes (transaction, key, old, new, context) and returns the row's key after the update.
         """
-        found = self._updaters.get(changed)
-        if found is None:
-            module = Module(plain=True)
-            _WriterSource(self, module).write_update(changed)
-            found = self._updaters[changed] = module.execute(f"writer of {self.table.name}")["update"]
-        return found
+        return self._variant(_WriterSource.write_update, changed)
 
     def update(self, transaction: Transaction, key: bytes, old: Row, new: Row, context: Context | None = None) -> bytes:
         """Replace a row, assuming that any column may have changed, and return its new key."""
@@ -271,12 +263,7 @@ class RowWriter:
         Args:
             arbiters: OIDs of the unique indexes to check; empty for all of them.
         """
-        found = self._conflicts.get(arbiters)
-        if found is None:
-            module = Module(plain=True)
-            _WriterSource(self, module).write_conflict(arbiters)
-            found = self._conflicts[arbiters] = module.execute(f"writer of {self.table.name}")["conflict"]
-        return found
+        return self._variant(_WriterSource.write_conflict, arbiters)
 
     def entry_maker(self, index_oid: int) -> Callable[..., tuple[bytes, bytes, bool] | None]:
         """Return a function that computes a row's entry in one index, for the backfill of CREATE INDEX.
@@ -284,12 +271,7 @@ class RowWriter:
         The function takes (row, row key, context) and returns (entry key, value, whether the entry must be unique), or
         None if the index predicate excludes the row. Two unique entries with equal keys are a duplicate.
         """
-        found = self._entries.get(index_oid)
-        if found is None:
-            module = Module(plain=True)
-            _WriterSource(self, module).write_entry(index_oid)
-            found = self._entries[index_oid] = module.execute(f"writer of {self.table.name}")["entry"]
-        return found
+        return self._variant(_WriterSource.write_entry, index_oid)
 
     def scanner(self, index_oid: int | None) -> Scanner:
         """Return a function that computes the writes of an index build or table rewrite for a batch of rows.
@@ -300,66 +282,42 @@ class RowWriter:
         Args:
             index_oid: The index being built; None for a table rewrite, which writes the rows and all index entries.
         """
-        module = Module(plain=True)
-        _WriterSource(self, module).write_scanned(index_oid)
-        return module.execute(f"writer of {self.table.name}")["scanned"]  # type: ignore[no-any-return]
+        return self._variant(_WriterSource.write_scanned, index_oid)
 
     def items_maker(self, index_oid: int) -> Callable[..., list[bytes]]:
         """Return a function from (row, row key, context) to the row's entry keys in an inverted (GIN) index.
 
         The value to store in each entry is the row key without its table prefix.
         """
-        module = Module(plain=True)
-        _WriterSource(self, module).write_items(index_oid)
-        return module.execute(f"writer of {self.table.name}")["items"]  # type: ignore[no-any-return]
+        return self._variant(_WriterSource.write_items, index_oid)
 
     # ── errors ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _names(self, context: Context | None) -> dict[str, str]:
+    def _error(self, sqlstate: str, message: str, context: Context | None, **fields: Any) -> SqlError:
         found = context.catalog.objects.get(self.table.schema) if context is not None else None
-        return {"table": self.table.name, **({"schema": found.name} if found is not None else {})}
+        return SqlError(sqlstate, message, schema=found.name if found else None, table=self.table.name, **fields)
 
     def not_null_violation(self, row: Row, context: Context | None) -> SqlError:
         """Build the 23502 error for the first NOT NULL column that is NULL in `row`."""
-        for number in sorted({*self.target.not_null, *self.table.row_key}):
-            if row[number - 1] is None:
-                column = self.table.columns[number - 1]
-                break
-        return SqlError(
-            "23502",
-            f'null value in column "{column.name}" of relation "{self.table.name}" violates not-null constraint',
-            detail=self._failing_row(row, context),
-            column=column.name,
-            **self._names(context),  # type: ignore[arg-type]
-        )
+        number = min(each for each in (*self.target.not_null, *self.table.row_key) if row[each - 1] is None)
+        name = self.table.columns[number - 1].name
+        message = f'null value in column "{name}" of relation "{self.table.name}" violates not-null constraint'
+        return self._error("23502", message, context, detail=self._failing_row(row, context), column=name)
 
     def check_violation(self, name: str, row: Row, context: Context | None) -> SqlError:
         """Build the 23514 error for a row that violates the CHECK constraint `name`."""
-        return SqlError(
-            "23514",
-            f'new row for relation "{self.table.name}" violates check constraint "{name}"',
-            detail=self._failing_row(row, context),
-            constraint=name,
-            **self._names(context),  # type: ignore[arg-type]
-        )
+        message = f'new row for relation "{self.table.name}" violates check constraint "{name}"'
+        return self._error("23514", message, context, detail=self._failing_row(row, context), constraint=name)
 
     def partition_violation(self, row: Row, context: Context | None) -> SqlError:
         """Build the 23514 error for a row that is written to a partition but lies outside its bound."""
-        return SqlError(
-            "23514",
-            f'new row for relation "{self.table.name}" violates partition constraint',
-            detail=self._failing_row(row, context),
-            **self._names(context),  # type: ignore[arg-type]
-        )
+        message = f'new row for relation "{self.table.name}" violates partition constraint'
+        return self._error("23514", message, context, detail=self._failing_row(row, context))
 
     def deferrable_arbiter(self, index: str, context: Context | None) -> SqlError:
         """Build the 55000 error for a deferrable ON CONFLICT arbiter, whose conflicts are unknown until COMMIT."""
-        return SqlError(
-            "55000",
-            "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
-            constraint=index,
-            **self._names(context),  # type: ignore[arg-type]
-        )
+        message = "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters"
+        return self._error("55000", message, context, constraint=index)
 
     def duplicate(
         self, index: Index | None, types: Sequence[int], values: Sequence[Any], context: Context, key: bytes
@@ -371,15 +329,10 @@ class RowWriter:
         parts = [KeyPart(number=number) for number in self.table.row_key] if index is None else index.key
         numbers, names = [part.number for part in parts], key_names(context.catalog, self.table, parts)
         texts = ", ".join([value_text(kind, value, context) for kind, value in zip(types, values, strict=True)])
-        error = SqlError(
-            "23505",
-            f'duplicate key value violates unique constraint "{name}"',
-            detail=f"Key ({names})=({texts}) already exists."
-            if may_reveal_values(context.principal, self.table, numbers)
-            else None,
-            constraint=name,
-            **self._names(context),  # type: ignore[arg-type]
-        )
+        may_reveal = may_reveal_values(context.principal, self.table, numbers)
+        detail = f"Key ({names})=({texts}) already exists." if may_reveal else None
+        message = f'duplicate key value violates unique constraint "{name}"'
+        error = self._error("23505", message, context, detail=detail, constraint=name)
         error.violating_key = key
         return error
 
@@ -429,6 +382,11 @@ def _with_suffix(items: str) -> str:
     return f"[item + suffix for item in {items}]"
 
 
+def _put_kind(unique: str) -> str:
+    """Return the source of the write kind of a new index entry, given that of the test whether it is unique."""
+    return f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
+
+
 class _Moved(NamedTuple):
     """Names of the locals that hold one index's old and new entry in an UPDATE, and whether each must be unique."""
 
@@ -449,12 +407,8 @@ class _WriterSource:
         self.storage = self.table.storage
 
     def _function(self, name: str, parameters: list[str]) -> Function:
-        return Function(self.module, name, parameters, "plain")
-
-    def _expressions(self, function: Function) -> Expressions:
-        from frontend.sql.compiler.plan import PlanCompiler
-
-        return Expressions(function, PlanCompiler(self.module, False))
+        function, self.expressions = plain_function(name, parameters, self.module)
+        return function
 
     def _scope(self, row: str, checked: bool) -> Scope:
         never = {*self.target.not_null, *self.table.row_key} if checked else set()
@@ -475,7 +429,7 @@ class _WriterSource:
     def _generate(self, function: Function, row: str, changed: frozenset[int] | None) -> None:
         for number, expression in self.target.generated:
             if changed is None or number in with_generated(self.target, changed):
-                code = self._expressions(function).code(expression, self._scope(row, False))
+                code = self.expressions.code(expression, self._scope(row, False))
                 function.line(f"{row}[{number - 1}] = {code}")
 
     def write_generate(self, changed: frozenset[int] | None) -> None:
@@ -485,7 +439,6 @@ class _WriterSource:
 
     def _prepare(self, function: Function, row: str, changed: frozenset[int] | None) -> None:
         """Emit generated columns and the NOT NULL and CHECK tests. `changed` is None for a new row."""
-        expressions = self._expressions(function)
         touched = self._touched(changed or frozenset())
         self._generate(function, row, changed)
         for column in self.table.columns:
@@ -514,7 +467,7 @@ class _WriterSource:
             holds = constraint.validated and changed is not None and used and not used & changed_ids
             if holds and is_immutable(expression):
                 continue
-            with function.block(f"if {expressions.fails(expression, strict)}:"):
+            with function.block(f"if {self.expressions.fails(expression, strict)}:"):
                 function.line(f"raise {writer}.check_violation({constraint.name!r}, {row}, context)")
         if bound and changed is None:
             function.line(bound)
@@ -548,19 +501,14 @@ class _WriterSource:
         The unique test is source that is true if the entry must be unique: "" for never, "True" for always. The caller
         tests the predicate of a partial index.
         """
-        expressions = self._expressions(function)
         scope = self._scope(row, True)
         base = self.module.bind(prefix(self.storage, bound.index.index_id), "entries_at")
         values: list[str] = []
         tests: list[str] = []
         codes: list[str] = []
         for key, column in zip(bound.keys, index_columns(bound), strict=True):
-            binding = expressions.value(key, scope)
-            code = binding.code
-            if not is_atom(code):
-                variable = self.module.fresh("x")
-                function.line(f"{variable} = {code}")
-                code = variable
+            binding = self.expressions.value(key, scope)
+            code = binding.code if is_atom(binding.code) else function.local(binding.code)
             values.append(code)
             if binding.nullable:
                 tests.append(f"{code} is not None")
@@ -572,8 +520,7 @@ class _WriterSource:
         if bound.index.nulls_not_distinct or not tests:
             function.line(f"{name} = {text}")
             return "True", values
-        unique = self.module.fresh("unique")
-        function.line(f"{unique} = {' and '.join(tests)}")
+        unique = function.local(" and ".join(tests), "unique")
         function.line(f"{name} = {text} if {unique} else {text} + {suffix}")
         return unique, values
 
@@ -585,12 +532,9 @@ class _WriterSource:
         )
         if bound.predicate is not None:
             function.line(f"{name} = set()")
-
-        def body() -> None:
-            expressions, scope = self._expressions(function), self._scope(row, True)
-            function.line(f"{name} = {make}({', '.join([expressions.code(key, scope) for key in bound.keys])})")
-
-        self._with_predicate(function, bound, row, body)
+        with self._if_indexed(function, bound, row):
+            keys = [self.expressions.code(key, self._scope(row, True)) for key in bound.keys]
+            function.line(f"{name} = {make}({', '.join(keys)})")
         return name
 
     def _lists(self, bound: logical.BoundIndex) -> str:
@@ -640,10 +584,7 @@ class _WriterSource:
                 function.line(f"if transaction.find(key) is not None: {self._duplicate(None, [], 'row', 'key')}")
             if self.writer.secondary or self.writer.inverted:
                 function.line("suffix = key[6:]")
-            puts: list[tuple[logical.BoundIndex, str, str]] = []
-            for bound in self.writer.secondary:
-                entry = self.module.fresh("entry")
-                self._with_predicate(function, bound, "row", partial(self._check_entry, function, bound, entry, puts))
+            puts = [(bound, *self._check_entry(function, bound)) for bound in self.writer.secondary]
             self._exclude(function, self.writer.secondary, "row, context")
             function.line(f"transaction.put(key, {encode}(row), {INSERT})")
             for bound, entry, kind in puts:
@@ -665,38 +606,31 @@ class _WriterSource:
                 exclusion = self.module.bind(self.writer.exclusions[bound.index.oid], "exclusion")
                 function.line(f"{condition}{exclusion}.check(transaction, {arguments})")
 
-    def _with_predicate(
-        self, function: Function, bound: logical.BoundIndex, row: str, body: Callable[[], None]
-    ) -> None:
-        if bound.predicate is None:
-            body()
-            return
-        test = self._expressions(function).test(bound.predicate, self._scope(row, True))
-        with function.block(f"if {test}:"):
-            body()
+    def _if_indexed(self, function: Function, bound: logical.BoundIndex, row: str) -> AbstractContextManager[None]:
+        """Open a block for the rows that satisfy the index's predicate, if it has one."""
+        test = "" if bound.predicate is None else self.expressions.test(bound.predicate, self._scope(row, True))
+        return function.only_if(test)
 
-    def _check_entry(
-        self, function: Function, bound: logical.BoundIndex, entry: str, puts: list[tuple[logical.BoundIndex, str, str]]
-    ) -> None:
-        """Emit code that computes an index entry's key and, if it is unique, checks for a duplicate."""
-        unique, values = self._entry(function, bound, "row", "suffix", entry)
-        if unique:
-            test = f"transaction.find({entry}) is not None"
-            if unique != "True":
-                test = f"{unique} and {test}"
-            function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
-        kind = (
-            str(UNIQUE_PUT)
-            if unique == "True"
-            else f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}"
-            if unique
-            else str(ENTRY_PUT)
-        )
+    @contextmanager
+    def _row_entry(
+        self, function: Function, bound: logical.BoundIndex, suffix: str = "suffix"
+    ) -> Iterator[tuple[str, str, list[str]]]:
+        """Open a block for the index entry of `row`, if it has one. Yield its local and the results of `_entry`."""
+        with self._if_indexed(function, bound, "row"):
+            entry = self.module.fresh("entry")
+            yield entry, *self._entry(function, bound, "row", suffix, entry)
+
+    def _check_entry(self, function: Function, bound: logical.BoundIndex) -> tuple[str, str]:
+        """Emit an index entry's key and its duplicate check, if any. Return the sources of its key and write kind."""
+        with self._row_entry(function, bound) as (entry, unique, values):
+            if unique:
+                test = ("" if unique == "True" else f"{unique} and ") + f"transaction.find({entry}) is not None"
+                function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
         if bound.predicate is not None:
             function.preamble.append(f"{entry} = None")
             if unique not in ("", "True"):
                 function.preamble.append(f"{unique} = False")
-        puts.append((bound, entry, kind))
+        return entry, str(UNIQUE_PUT) if unique == "True" else _put_kind(unique)
 
     def write_conflict(self, arbiters: tuple[int, ...]) -> None:
         """Generate `conflict`, which returns the key of the row that a new row conflicts with, or None."""
@@ -720,20 +654,16 @@ class _WriterSource:
                 function.line(f"key = {self._row_key('row')}")
                 function.line("if transaction.find(key) is not None: return key")
                 continue
-
-            def look(bound: logical.BoundIndex = bound) -> None:
-                entry = self.module.fresh("entry")
-                unique, _ = self._entry(function, bound, "row", "b''", entry)
+            with self._row_entry(function, bound, "b''") as (entry, unique, _):
                 look_up = f"found = transaction.find({entry})"
                 function.line(look_up if unique == "True" else f"{look_up} if {unique} else None")
                 function.line(f"if found is not None: return {rows_at} + found")
-
-            self._with_predicate(function, bound, "row", look)
         function.finish("None")
 
-    def write_unique_keys(self, checked: list[logical.BoundIndex | None]) -> None:
+    def write_unique_keys(self, changed: frozenset[int] | None) -> None:
         """Generate `unique_keys`, which lists the keys that storing some rows would check. It skips invalid rows."""
         function = self._function("unique_keys", ["rows", "context"])
+        checked = self.writer.checked_keys(changed)
         function.line("found = []; append = found.append")
         with function.block("for row in rows:"):
             with function.block("try:"):
@@ -745,13 +675,8 @@ class _WriterSource:
                 if None in checked:
                     function.line(f"append({self._row_key('row')})")
                 for bound in filter(None, checked):
-
-                    def add(bound: logical.BoundIndex = bound) -> None:
-                        entry = self.module.fresh("entry")
-                        unique, _ = self._entry(function, bound, "row", "b''", entry)
+                    with self._row_entry(function, bound, "b''") as (entry, unique, _):
                         function.line(f"if {unique}: append({entry})")
-
-                    self._with_predicate(function, bound, "row", add)
             function.line(f"except {self.module.bind(SqlError, 'SqlError')}: continue  # storing the row raises it")
         function.finish("found")
 
@@ -759,12 +684,8 @@ class _WriterSource:
         function = self._function("entry", ["row", "key", "context=None"])
         bound = next(item for item in self.writer.secondary if item.index.oid == index_oid)
         function.line("suffix = key[6:]")
-
-        def body() -> None:
-            unique, _ = self._entry(function, bound, "row", "suffix", "entry_key")
-            function.line(f"return entry_key, suffix, {unique or 'False'}")
-
-        self._with_predicate(function, bound, "row", body)
+        with self._row_entry(function, bound) as (entry, unique, _):
+            function.line(f"return {entry}, suffix, {unique or 'False'}")
         function.finish("None")
 
     def write_items(self, index_oid: int) -> None:
@@ -822,19 +743,13 @@ class _WriterSource:
                 function.line("suffix = key[6:]")
             function.line(f"entries[key] = ({encode}(row), row_kind)")
             for bound in self.writer.secondary:
-
-                def add_entry(bound: logical.BoundIndex = bound) -> None:
-                    entry = self.module.fresh("entry")
-                    unique, values = self._entry(function, bound, "row", "suffix", entry)
+                with self._row_entry(function, bound) as (entry, unique, values):
                     if unique:
                         known = is_taken(entry, bound.index.index_id)
                         test = known if unique == "True" else f"{unique} and {known}"
                         function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
-                    kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
-                    function.line(f"entries[{entry}] = (suffix, {kind})")
+                    function.line(f"entries[{entry}] = (suffix, {_put_kind(unique)})")
                     self._add_list(function, bound, f"[{entry}]", unique, "entries[write[0]] = write[1:]")
-
-                self._with_predicate(function, bound, "row", add_entry)
             for bound in self.writer.inverted:
                 items = self._items(function, bound, "row")
                 function.line(f"for item in {items}: entries[item + suffix] = (suffix, {ENTRY_PUT})")
@@ -867,15 +782,9 @@ class _WriterSource:
         if secondary or inverted:
             function.line("suffix = key[6:]")
         for bound in secondary:
-
-            def add(bound: logical.BoundIndex = bound) -> None:
-                entry = self.module.fresh("entry")
-                unique, _ = self._entry(function, bound, "row", "suffix", entry)
-                kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
-                function.line(f"append(({entry}, suffix, {kind}))")
+            with self._row_entry(function, bound) as (entry, unique, _):
+                function.line(f"append(({entry}, suffix, {_put_kind(unique)}))")
                 self._add_list(function, bound, f"[{entry}]", unique, "append(write)")
-
-            self._with_predicate(function, bound, "row", add)
         for bound in inverted:
             items = self._items(function, bound, "row")
             function.line(f"for item in {items}: append((item + suffix, suffix, {ENTRY_PUT}))")
@@ -889,20 +798,15 @@ class _WriterSource:
         if self.writer.secondary or self.writer.inverted:
             function.line("suffix = key[6:]")
         for bound in (*self.writer.inverted, *self.writer.secondary):
-
-            def remove(bound: logical.BoundIndex = bound) -> None:
-                entry = self.module.fresh("entry")
-                unique, _ = self._entry(function, bound, "row", "suffix", entry)
-                kind = f"{UNIQUE_DELETE} if {unique} else {ENTRY_DELETE}" if unique else str(ENTRY_DELETE)
-                function.line(f"transaction.put({entry}, b'', {kind})")
-
             lists = self._lists(bound)
             with self._unless_listed(function, bound, f"{lists}.remove_entries(transaction, suffix)"):
                 if bound.index.is_inverted:
                     items = self._items(function, bound, "row")
                     function.line(f"for item in {items}: transaction.put(item + suffix, b'', {ENTRY_DELETE})")
                 else:
-                    self._with_predicate(function, bound, "row", remove)
+                    with self._row_entry(function, bound) as (entry, unique, _):
+                        kind = f"{UNIQUE_DELETE} if {unique} else {ENTRY_DELETE}" if unique else str(ENTRY_DELETE)
+                        function.line(f"transaction.put({entry}, b'', {kind})")
                 if lists:
                     function.line(f"{lists}.remove(transaction, suffix)")
         function.finish("None")
@@ -927,11 +831,7 @@ class _WriterSource:
                     )
 
         def concerned(indexes: list[logical.BoundIndex]) -> list[logical.BoundIndex]:
-            return [
-                bound
-                for bound in indexes
-                if moves or (references(bound.keys) | references(bound.predicate)) & touched_ids
-            ]
+            return [bound for bound in indexes if moves or references((bound.keys, bound.predicate)) & touched_ids]
 
         affected, inverted = concerned(self.writer.secondary), concerned(self.writer.inverted)
         if affected or inverted:
@@ -940,30 +840,22 @@ class _WriterSource:
         entries = [_Moved(*[self.module.fresh(word) for word in _Moved._fields]) for _ in affected]
         for bound, names in zip(affected, entries, strict=True):
             function.line(f"{names.old} = {names.new} = None; {names.unique_old} = {names.unique_new} = False")
-
-            def of_old(bound: logical.BoundIndex = bound, names: _Moved = names) -> None:
-                unique, _ = self._entry(function, bound, "old", "old_suffix", names.old)
-                function.line(f"{names.unique_old} = {unique or 'False'}")
-
-            def of_new(bound: logical.BoundIndex = bound, names: _Moved = names) -> None:
-                unique, values = self._entry(function, bound, "new", "suffix", names.new)
-                if unique:
-                    is_referable = bound.predicate is None and all(part.number for part in bound.index.key)
-                    strength = locks.UPDATE if is_referable else locks.NO_KEY_UPDATE
-                    function.line(f"{names.unique_new} = {unique}")
-                    with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
-                        function.line(
-                            f"if transaction.is_taken({names.new}, key, {strength}): "
-                            f"{self._duplicate(bound, values, 'new', names.new)}"
-                        )
-
             with self._if_inputs_differ(function, bound):
                 if lists := self._lists(bound):
                     function.line(f"listed, {names.unique_old} = {lists}.read(transaction, old_suffix)")
                     function.line(f"if listed: ({names.old},) = listed")
-                with self._unless_listed(function, bound, "listed"):
-                    self._with_predicate(function, bound, "old", of_old)
-                self._with_predicate(function, bound, "new", of_new)
+                with self._unless_listed(function, bound, "listed"), self._if_indexed(function, bound, "old"):
+                    unique, _ = self._entry(function, bound, "old", "old_suffix", names.old)
+                    function.line(f"{names.unique_old} = {unique or 'False'}")
+                with self._if_indexed(function, bound, "new"):
+                    unique, values = self._entry(function, bound, "new", "suffix", names.new)
+                    if unique:
+                        is_referable = bound.predicate is None and all(part.number for part in bound.index.key)
+                        strength = locks.UPDATE if is_referable else locks.NO_KEY_UPDATE
+                        function.line(f"{names.unique_new} = {unique}")
+                        duplicate = self._duplicate(bound, values, "new", names.new)
+                        with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
+                            function.line(f"if transaction.is_taken({names.new}, key, {strength}): {duplicate}")
             self._exclude(function, [bound], "new, context, key", f"if {names.new} != {names.old}: ")
         kind = self._update_kind(touched)
         if moves:
@@ -1075,11 +967,6 @@ class _DuplicateCheck:
 
 def expression_function(expression: logical.Expression, *columns: logical.ColumnRef) -> Callable[..., Any]:
     """Compile an expression into a function that takes the context and one value for each of `columns`."""
-    from frontend.sql.compiler.plan import PlanCompiler
-
-    module = Module(plain=True)
-    scope = {column.id: Binding(module.fresh("v")) for column in columns}
-    function = Function(module, "evaluate", ["context", *[each.code for each in scope.values()]], "plain")
-    result = Expressions(function, PlanCompiler(module, False)).code(expression, scope)
-    function.finish(result)
-    return module.execute("expression")["evaluate"]  # type: ignore[no-any-return]
+    scope = {column.id: Binding(f"value{place}") for place, column in enumerate(columns)}
+    function, expressions = plain_function("evaluate", ["context", *[each.code for each in scope.values()]])
+    return function.compile("expression", expressions.code(expression, scope))

@@ -7,7 +7,6 @@ plain function. A full scan is one loop over `MeteredScan.fetch`. Benchmarked by
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import nullcontext
 from decimal import Decimal
 from typing import Any
 
@@ -51,7 +50,7 @@ def _scan_path(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
         _search(reader, path, scope)
     elif path is None or path.full:
         _walk(reader, path, scope, None)
-    elif _has_list(path):
+    elif has_list(path):
         _each(reader, path, scope)
     else:
         _one(reader, path, scope, ())
@@ -270,19 +269,17 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         function.yield_point()
 
 
-def _bounds(reader: _Reader, path: AccessPath | None) -> tuple[str, str, bytes]:
-    index_id = 0 if path is None or path.index is None else path.index.index_id
-    start = prefix(reader.table.storage, index_id)
-    low, high = start, successor(start)
-    return reader.module.bind(low, "low"), reader.module.bind(high, "high"), start
+def _prefix(table: Table, path: AccessPath | None) -> bytes:
+    """Return the common prefix of the keys that the path reads."""
+    return prefix(table.storage, 0 if path is None or path.index is None else path.index.index_id)
 
 
 def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | None) -> None:
     """Emit a scan of a key range, over rows or over index entries that point to rows."""
     function, module, pipe = reader.function, reader.module, reader.pipe
     if bounds is None:
-        low, high, _ = _bounds(reader, path)
-        between = f"{low}, {high}"
+        start = _prefix(reader.table, path)
+        between = f"{module.bind(start, 'low')}, {module.bind(successor(start), 'high')}"
     else:
         between = f"{bounds}[0], {bounds}[1]"
     scan = module.fresh("s")
@@ -293,7 +290,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     if goal is not None:
         chunk = module.fresh("size")
         function.line(f"{chunk} = {FIRST_CHUNK if goal == SOME else f'{goal} if 0 < {goal} < {whole} else {whole}'}")
-    is_repeated = ENABLED.shared_yields and path is not None and (_has_list(path) or bool(references(_bounding(path))))
+    is_repeated = ENABLED.shared_yields and path is not None and (has_list(path) or bool(references(_bounding(path))))
 
     def emit() -> None:
         if is_repeated:
@@ -310,8 +307,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     is_counting = bool(counters) and not (reader.with_row or reader.with_key)
     is_counted = is_counting and not indexed and bounds is None
     if is_counted:
-        known = module.fresh("n")
-        function.line(f"{known} = {reader.reads}.count_rows({reader.table.storage})")
+        known = function.local(f"{reader.reads}.count_rows({reader.table.storage})", "n")
         function.line(f"if {known} is not None: {' = '.join(counters)} = {counters[0]} + {known}")
         function.line(f"{scan} = {reader.reads}.scan({between}{reverse}) if {known} is None else None")
     elif columns is not None:
@@ -320,8 +316,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
         function.line(f"{scan} = {reader.reads}.scan({between}{reverse})")
     with function.block(f"while {scan} is not None and not {scan}.done:" if is_counted else f"while not {scan}.done:"):
         if is_counting:
-            count = module.fresh("n")
-            function.line(f"{count} = len({scan}.fetch(1024))")
+            count = function.local(f"len({scan}.fetch(1024))", "n")
             function.line(f"{' = '.join(counters)} = {counters[0]} + {count}")
             if is_repeated:
                 function.count_shared_work(count)
@@ -357,21 +352,12 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
             function.yield_point()
 
 
-def _guard(name: str, column_type: int, value_type: int) -> list[str]:
-    """Return the source of the tests for a lookup value: not NULL, and in the column's integer range."""
-    tests = [f"{name} is not None"]
-    if column_type != value_type and column_type in key_ranges.INTEGER_RANGES:
-        low, high = key_ranges.INTEGER_RANGES[column_type]
-        tests.append(f"{low} <= {name} <= {high}")
-    return tests
-
-
 def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     """Emit one lookup per distinct value of IN (…) or = ANY (array)."""
     function, module, pipe = reader.function, reader.module, reader.pipe
     column = path.key[len(path.equals)]
     if path.many is not None:
-        items = "(" + "".join([pipe.code(item, scope) + ", " for item in path.many]) + ")"
+        items = pipe.expressions.tuple_of(path.many, scope)
     else:
         assert path.many_array is not None
         flattened = module.bind(operators.flattened, "flattened")
@@ -402,7 +388,7 @@ def _wanted(pipe: Pipeline, table: Table, path: AccessPath, scope: Scope, extra:
     names, tests = _key_values(pipe, path, scope)
     names.extend(extra)
     if _is_point(path):
-        maker = key_ranges.key_maker(prefix(table.storage, 0 if path.index is None else path.index.index_id), path.key)
+        maker = key_ranges.key_maker(_prefix(table, path), path.key)
         code = f"{pipe.module.bind(maker, 'make_key')}({', '.join(names)})"
     else:
         code = _range_code(pipe, table, path, scope, names)
@@ -424,7 +410,7 @@ def lookup_of_join(pipe: Pipeline, inner: logical.Plan, outer_ids: Needed) -> De
     if not isinstance(inner, logical.Scan) or not isinstance(inner.path, AccessPath):
         return None
     table, path = inner.table, inner.path
-    if path.arms or path.search or path.full or _has_list(path):
+    if path.arms or path.search or path.full or has_list(path):
         return None
     if not is_repeatable(_bounding(path)) or outer_ids.isdisjoint(references(_bounding(path))):
         return None
@@ -435,32 +421,41 @@ def lookup_of_join(pipe: Pipeline, inner: logical.Plan, outer_ids: Needed) -> De
     )
 
 
-def _has_list(path: AccessPath) -> bool:
+def has_list(path: AccessPath) -> bool:
+    """Check whether the path makes one lookup for each value of IN (…) or = ANY (array)."""
     return path.many is not None or path.many_array is not None
 
 
 def _is_point(path: AccessPath) -> bool:
     """Check whether each lookup has values for all columns of a unique key."""
-    is_complete = len(path.equals) + _has_list(path) == len(path.key)
+    is_complete = len(path.equals) + has_list(path) == len(path.key)
     return path.unique and is_complete and path.low is None and path.high is None and path.prefix is None
 
 
 def finds_one_row(path: AccessPath) -> bool:
     """Check whether a scan along this path is a single lookup of a unique key."""
-    return _is_point(path) and not (path.arms or path.search or path.full or _has_list(path))
+    return _is_point(path) and not (path.arms or path.search or path.full or has_list(path))
 
 
 def _one(reader: _Reader, path: AccessPath, scope: Scope, extra: tuple[str, ...]) -> None:
     """Emit the lookup for one set of key values: a point read for a full unique key, otherwise a range."""
     names, tests = _key_values(reader.pipe, path, scope)
     names.extend(extra)
-    with reader.function.block(f"if {' and '.join(tests)}:") if tests else nullcontext():
-        _found(reader, path, scope, names)
+    with reader.function.only_if(" and ".join(tests)):
+        if not _is_point(path):
+            bounds = reader.function.local(_range_code(reader.pipe, reader.table, path, scope, names), "b")
+            with reader.function.block(f"if {bounds} is not None:"):
+                _walk(reader, path, scope, bounds)
+        elif path.index is None:
+            _row_point(reader, path, scope, names)
+        elif reader.with_row and _has_hints(path) and not (reader.module.is_remote and _is_joined(path)):
+            _hinted_point(reader, path, scope, names[0])
+        else:
+            _entry_point(reader, path, scope, names)
 
 
 def _key_values(pipe: Pipeline, path: AccessPath, scope: Scope) -> tuple[list[str], list[str]]:
     """Emit the values of the leading key columns. Return their names, and the tests that they can match a row."""
-    function, module = pipe.function, pipe.module
     names: list[str] = []
     tests: list[str] = []
     for column, expression in zip(path.key, path.equals, strict=False):
@@ -470,26 +465,14 @@ def _key_values(pipe: Pipeline, path: AccessPath, scope: Scope) -> tuple[list[st
         binding = pipe.value(expression, scope)
         name = binding.code
         if not name.isidentifier() or name in ("None", "True", "False"):
-            name = module.fresh("x")
-            function.line(f"{name} = {binding.code}")
-        guards = _guard(name, column.type, expression.type)
-        if not binding.nullable:
-            guards = guards[1:]
+            name = pipe.function.local(name)
         names.append(name)
-        tests.extend(guards)
+        if binding.nullable:
+            tests.append(f"{name} is not None")
+        if column.type != expression.type and column.type in key_ranges.INTEGER_RANGES:
+            low, high = key_ranges.INTEGER_RANGES[column.type]
+            tests.append(f"{low} <= {name} <= {high}")
     return names, tests
-
-
-def _found(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
-    point = _is_point(path)
-    if point and path.index is None:
-        _row_point(reader, path, scope, names)
-    elif point and reader.with_row and _has_hints(path) and not (reader.module.is_remote and _is_joined(path)):
-        _hinted_point(reader, path, scope, names[0])
-    elif point:
-        _entry_point(reader, path, scope, names)
-    else:
-        _range(reader, path, scope, names)
 
 
 def _is_joined(path: AccessPath) -> bool:
@@ -497,7 +480,7 @@ def _is_joined(path: AccessPath) -> bool:
 
     A single row selected by a parameter can be any of millions, and is not worth caching.
     """
-    return _has_list(path) or bool(references(path.equals))
+    return has_list(path) or bool(references(path.equals))
 
 
 def _getter(path: AccessPath) -> str:
@@ -513,11 +496,10 @@ def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]
     else:
         maker = key_ranges.key_maker(prefix(reader.table.storage, 0), path.key)
         key = f"{module.bind(maker, 'make_key')}({', '.join(names)})"
-    value = module.fresh("v")
     if reader.with_key:
         function.line(f"{reader.key} = {key}")
         key = reader.key
-    function.line(f"{value} = {reader.reads}.{_getter(path)}({key})")
+    value = function.local(f"{reader.reads}.{_getter(path)}({key})", "v")
     with function.block(f"if {value} is not None:"):
         reader.decode_value(value)
         reader.emit(scope)
@@ -533,8 +515,7 @@ def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) 
     assert path.index is not None
     decode = module.names[reader.decode]
     find = row_hints.row_finder(reader.table, path.index, path.key[0], decode, is_joined=_is_joined(path))
-    found = module.fresh("f")
-    function.line(f"{found} = {module.bind(find, 'find_row')}({reader.reads}, {number})")
+    found = function.local(f"{module.bind(find, 'find_row')}({reader.reads}, {number})", "f")
     with function.block(f"if {found} is not None:"):
         function.line(f"{reader.key}, {reader.row} = {found}")
         reader.emit(scope)
@@ -542,8 +523,7 @@ def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) 
 
 def _entry_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
     function, module = reader.function, reader.module
-    assert path.index is not None
-    maker = key_ranges.key_maker(prefix(reader.table.storage, path.index.index_id), path.key)
+    maker = key_ranges.key_maker(_prefix(reader.table, path), path.key)
     entry, value, get = module.fresh("e"), module.fresh("v"), _getter(path)
     function.line(f"{entry} = {reader.reads}.{get}({module.bind(maker, 'make_key')}({', '.join(names)}))")
     with function.block(f"if {entry} is not None:"):
@@ -558,37 +538,23 @@ def _entry_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[st
             reader.emit(scope)
 
 
-def _range(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
-    bounds = reader.module.fresh("b")
-    reader.function.line(f"{bounds} = {_range_code(reader.pipe, reader.table, path, scope, names)}")
-    with reader.function.block(f"if {bounds} is not None:"):
-        _walk(reader, path, scope, bounds)
-
-
 def _range_code(pipe: Pipeline, table: Table, path: AccessPath, scope: Scope, names: list[str]) -> str:
     """Return the source of the (low, high) key range of a lookup, which is None if the range is empty."""
-    start = prefix(table.storage, 0 if path.index is None else path.index.index_id)
+    start = _prefix(table, path)
     count = len(names)
     is_pattern = path.low is not None and path.low.convert in key_conversions.OF_PATTERNS.values()
     if path.prefix is not None or (is_pattern and path.key[count].collator is not None):
         maker = key_ranges.prefix_range_maker(start, path.key, count, path.prefix)
     else:
-        maker = key_ranges.range_maker(
-            start,
-            path.key,
-            count,
-            None if path.low is None else path.low.inclusive,
-            None if path.high is None else path.high.inclusive,
-            path.not_null,
-        )
+        includes_low, includes_high = [None if bound is None else bound.inclusive for bound in (path.low, path.high)]
+        maker = key_ranges.range_maker(start, path.key, count, includes_low, includes_high, path.not_null)
     low = _bound(pipe, path.low, key_conversions.lowest_key, scope)
     high = _bound(pipe, path.high, key_conversions.highest_key, scope)
     values = f"({', '.join(names)},)" if names else "()"
     arguments = [values, low, high]
     if any(bound is not None and bound.following for bound in (path.low, path.high)):
         for bound in (path.low, path.high):
-            following = () if bound is None else bound.following
-            arguments.append("(" + "".join([pipe.code(item, scope) + ", " for item in following]) + ")")
+            arguments.append(pipe.expressions.tuple_of(() if bound is None else bound.following, scope))
     return f"{pipe.module.bind(maker, 'key_range')}({', '.join(arguments)})"
 
 

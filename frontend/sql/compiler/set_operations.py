@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from frontend.errors import SqlError
-from frontend.sql.compiler.codegen import Binding, Scope
+from frontend.sql.compiler.codegen import Scope, row_bindings, row_code
 from frontend.sql.compiler.ordering import row_key_code
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import spilling
@@ -32,9 +32,7 @@ def produce_set_operation(
     call = pipe.rows_function(
         "set_", node, scope, lambda inner_pipe, inner: _rows(inner_pipe, node, wanted, goal, inner)
     )
-    found = dict(scope)
-    for at, place in enumerate(wanted):
-        found[node.columns[place].id] = Binding(f"{row}[{at}]", True, row, at)
+    found = scope | row_bindings(row, [node.columns[place].id for place in wanted])
 
     pipe.consume_batches(call, row, lambda: consume(found))
 
@@ -46,30 +44,19 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
         ids = [plan.columns[place].id for place in wanted]
 
         def consume(inner: Scope) -> None:
-            bindings = [inner[identity] for identity in ids]
-            row = f"({''.join([binding.code + ', ' for binding in bindings])})"
+            row = row_code(inner, ids)
             if node.operation == "union" and node.all:
                 function.push(row)
                 return
             function.line(f"row = {row}")
-            key = (
-                row_key_code(
-                    pipe,
-                    [(f"row[{place}]", column.type, True) for place, column in enumerate(node.columns)],
-                    node.collators,
-                )
-                if ids
-                else "()"
-            )
-            function.line(f"key = {'row' if _plain(key) else key}")
+            columns = [(f"row[{place}]", column.type, True) for place, column in enumerate(node.columns)]
+            key = row_key_code(pipe, columns, node.collators)
+            function.line(f"key = {key if 'hash_key' in key else 'row'}")
             body()
 
         pipe.row_goal = goal
         pipe.produce(plan, scope, ids, consume)
         function.yield_point()  # A LIMIT may not need the other input.
-
-    def _plain(key: str) -> bool:
-        return "hash_key" not in key
 
     if node.operation == "union":
         if node.all:
@@ -83,7 +70,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
                 function.line("seen.add(key)")
                 function.push("row")
 
-        with function.spill_when_large("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True):
+        with pipe.spilling_set("seen", "key"):
             side(node.left, first)
             side(node.right, first)
         return
@@ -110,12 +97,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
                 function.line("seen.add(key)")
                 function.line("push(row)")
 
-        seen = (
-            nullcontext()
-            if node.all
-            else function.spill_when_large("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
-        )
-        with seen:
+        with nullcontext() if node.all else pipe.spilling_set("seen", "key"):
             side(node.left, judge)
 
 
@@ -133,27 +115,21 @@ def produce_append(pipe: Pipeline, node: logical.Append, scope: Scope, needed: N
         def rows(inner: Pipeline, given: Scope, arm: logical.Plan = arm) -> None:
             inner.row_goal = goal
             inner.function.may_stop = function.may_stop
-            inner.produce(
-                arm,
-                given,
-                ids,
-                lambda row: inner.function.push(f"({''.join([row[each].code + ', ' for each in ids])})"),
-            )
+            inner.push_rows(arm, given, ids)
 
         name, arguments = pipe.sub_function("partition", "rows", (arm, outer), scope, rows)
         names.append(name)
     arms, chosen, row = f"({''.join([name + ', ' for name in names])})", module.fresh("arm"), module.fresh("r")
     if node.select is not None and not pipe.plans.changes_settings:
-        values = module.fresh("values")
         with function.block("try:"):
-            function.line(f"{values} = ({''.join([pipe.code(value, scope) + ', ' for value in node.values])})")
+            values = function.local(pipe.expressions.tuple_of(node.values, scope), "values")
         # Another condition may guard a value that cannot be computed. If not, the arms raise the error.
         with function.block(f"except {module.bind(SqlError, 'SqlError')} as error:"):
             function.line("if not error.sqlstate.startswith('2'): raise")
             function.line(f"{values} = None")
         places = {oid: place for place, oid in enumerate(node.tables)}
         arms = f"{module.bind(partial(_selected, node.select, places), 'selected')}({values}, {arms})"
-    found = {**scope, **pipe.unpack(row, {identity: (place, True) for place, identity in enumerate(ids)})}
+    found = scope | row_bindings(row, ids)
     with function.block(f"for {chosen} in {arms}:"):
         pipe.consume_batches(f"{chosen}({', '.join(['state', *arguments])})", row, lambda: consume(found))
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Operation, Row, TriggerData
-from frontend.sql.compiler.codegen import Binding, Function, Module
-from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.compiler.codegen import row_bindings
+from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.compiler.row_writer import with_generated
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan import logical
@@ -330,17 +330,8 @@ class Firing:
 
 
 def _compile_condition(bound: logical.BoundTrigger) -> Callable[[Any, Row | None, Row | None], bool] | None:
-    from frontend.sql.compiler.plan import PlanCompiler
-
     if bound.condition is None:
         return None
-    module = Module(plain=True)
-    function = Function(module, "applies", ["context", "old", "new"], "plain")
-    scope = {
-        identity: Binding(f"{row}[{place}]")
-        for row, ids in (("old", bound.old_ids), ("new", bound.new_ids))
-        for place, identity in enumerate(ids)
-    }
-    function.finish(Expressions(function, PlanCompiler(module, False)).test(bound.condition, scope))
-    applies: Callable[[Any, Row | None, Row | None], bool] = module.execute("trigger condition")["applies"]
-    return applies
+    function, expressions = plain_function("applies", ["context", "old", "new"])
+    scope = row_bindings("old", bound.old_ids) | row_bindings("new", bound.new_ids)
+    return function.compile("trigger condition", expressions.test(bound.condition, scope))
