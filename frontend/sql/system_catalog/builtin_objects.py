@@ -13,19 +13,12 @@ from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS, Row, rows_of
 from frontend.sql.system_catalog.relations import with_changed_acls
 from frontend.sql.system_catalog.routines import aggregate_rows, proc_rows
 
-_WHOLE = (
-    "pg_amop", "pg_amproc", "pg_cast", "pg_language", "pg_operator", "pg_tablespace",
-)  # fmt: skip
-
 
 def _builtin(name: str) -> Callable[[Context], Iterable[Row]]:
-    def rows(context: Context) -> Iterable[Row]:
-        return catalog_rows.builtin_rows(name)
-
-    return rows
+    return lambda context: catalog_rows.builtin_rows(name)
 
 
-for _name in _WHOLE:
+for _name in ("pg_amop", "pg_amproc", "pg_cast", "pg_language", "pg_operator", "pg_tablespace"):
     rows_of("pg_catalog", _name)(_builtin(_name))
 
 

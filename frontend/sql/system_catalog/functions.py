@@ -509,8 +509,11 @@ def acldefault(context: Context, kind: str, owner: int) -> list[str]:
 def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) -> str | None:
     if class_oid in (PUBLICATION_REL_OID, PUBLICATION_NAMESPACE_OID):
         return describe_entry(context, oid)
-    if class_oid in _PARTS:
-        return next((text for found, text in _PARTS[class_oid](context) if found == oid), None)
+    if class_oid == TYPE_OID:
+        return next((text for found, text in _types(context) if found == oid), None)
+    if class_oid in (CONSTRAINT_OID, ATTRDEF_OID, POLICY_OID, REWRITE_OID, TRIGGER_OID):
+        text, on = next((each[2:] for each in _parts(context) if each[:2] == (class_oid, oid)), (None, None))
+        return text if on is None else f"{text} {object_kind(on)} {object_ddl.relation_text(context, on)}"
     if class_oid in _NAMED:
         kind, to_text = _NAMED[class_oid]
         name = to_text(oid, context)
@@ -539,51 +542,29 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
     return f"{object_kind(item)} {name}"
 
 
-def _described(context: Context, item: Table | AnyView) -> str:
-    return f"{object_kind(item)} {object_names.relation_to_text(item.oid, context)}"
-
-
-def _relations(context: Context) -> Iterator[Table | AnyView]:
-    return (item for item in context.catalog.objects.values() if isinstance(item, AnyView | Table))
-
-
-def _constraints(context: Context) -> Iterator[tuple[int, str]]:
+def _parts(context: Context) -> Iterator[tuple[int, int, str, Table | AnyView | None]]:
+    """Yield (system relation, OID, description, the relation to name after it) for the parts of objects."""
     for item in context.catalog.objects.values():
-        if isinstance(item, Table | Domain):
-            for constraint in item.constraints:
-                of = f" on {_described(context, item)}" if isinstance(item, Table) else ""
-                yield constraint.oid, f"constraint {constraint.name}{of}"
-
-
-def _defaults(context: Context) -> Iterator[tuple[int, str]]:
-    for item in _relations(context):
-        for column in item.columns:
-            if column.default is not None:
-                of = f"column {column.name} of {_described(context, item)}"
-                yield default_oid(item.oid, column.number), f"default value for {of}"
-
-
-def _policies(context: Context) -> Iterator[tuple[int, str]]:
-    for item in _relations(context):
-        for policy in item.policies if isinstance(item, Table) else ():
-            yield policy.oid, f"policy {policy.name} on {_described(context, item)}"
-
-
-def _triggers(context: Context) -> Iterator[tuple[int, str]]:
-    for item in _relations(context):
-        for trigger in item.triggers:
-            yield trigger.oid, f"trigger {trigger.name} on {_described(context, item)}"
-
-
-def _view_rules(context: Context) -> Iterator[tuple[int, str]]:
-    for item in _relations(context):
+        for each in item.constraints if isinstance(item, Domain) else ():
+            yield CONSTRAINT_OID, each.oid, f"constraint {each.name}", None
+        if isinstance(item, Table):
+            yield from [(CONSTRAINT_OID, each.oid, f"constraint {each.name} on", item) for each in item.constraints]
+            yield from [(POLICY_OID, each.oid, f"policy {each.name} on", item) for each in item.policies]
         if isinstance(item, AnyView):
-            yield rule_oid(item.oid), f"rule _RETURN on {_described(context, item)}"
+            yield REWRITE_OID, rule_oid(item.oid), "rule _RETURN on", item
+        if isinstance(item, AnyView | Table):
+            yield from [(TRIGGER_OID, each.oid, f"trigger {each.name} on", item) for each in item.triggers]
+            for column in item.columns:
+                if column.default is not None:
+                    oid = default_oid(item.oid, column.number)
+                    yield ATTRDEF_OID, oid, f"default value for column {column.name} of", item
 
 
 def _types(context: Context) -> Iterator[tuple[int, str]]:
     types = [(item.oid, array_of(item.oid)) for item in context.catalog.types]
-    types += [(item.type, item.array_type) for item in _relations(context)]
+    types += [
+        (item.type, item.array_type) for item in context.catalog.objects.values() if isinstance(item, AnyView | Table)
+    ]
     for oid, array in types:
         text = f"type {object_ddl.type_text(context, oid)}"
         yield oid, text
@@ -610,16 +591,6 @@ _NAMED: dict[int, tuple[str, Callable[[int, Context], str | None]]] = {
 }
 """For objects that may be built in: by system relation, their kind and a function from an OID to a name."""
 
-_PARTS: dict[int, Callable[[Context], Iterator[tuple[int, str]]]] = {
-    CONSTRAINT_OID: _constraints,
-    ATTRDEF_OID: _defaults,
-    POLICY_OID: _policies,
-    REWRITE_OID: _view_rules,
-    TRIGGER_OID: _triggers,
-    TYPE_OID: _types,
-}
-"""For objects without their own catalog record: by system relation, a function that yields (OID, description)."""
-
 
 # ── counters ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -636,17 +607,8 @@ _ZERO_COUNTERS = (
 _NO_TIMES = ("lastscan", "last_vacuum_time", "last_autovacuum_time", "db_stat_reset_time")
 
 
-def _constant(value: int | None) -> Callable[[int], int | None]:
-    def counter(oid: int) -> int | None:
-        return value
-
-    return counter
-
-
-for _name in _ZERO_COUNTERS:
-    scalar(f"pg_stat_get_{_name}(oid)")(_constant(0))
-for _name in _NO_TIMES:
-    scalar(f"pg_stat_get_{_name}(oid)")(_constant(None))
+scalar(*[f"pg_stat_get_{name}(oid)" for name in _ZERO_COUNTERS])(lambda oid: 0)
+scalar(*[f"pg_stat_get_{name}(oid)" for name in _NO_TIMES])(lambda oid: None)
 
 
 _ACTIVITY: dict[str, Callable[[TableActivity], int | None]] = {
@@ -663,16 +625,13 @@ _ACTIVITY: dict[str, Callable[[TableActivity], int | None]] = {
 _NOTHING = TableActivity(0)
 
 
-def _activity(read: Callable[[TableActivity], int | None]) -> Callable[[Context, int], int | None]:
-    def counter(context: Context, oid: int) -> int | None:
-        item = context.catalog.objects.get(oid)
-        return read(context.system.table_activity(item) if isinstance(item, Table) else _NOTHING)
-
-    return counter
+def _activity(read: Callable[[TableActivity], int | None], context: Context, oid: int) -> int | None:
+    item = context.catalog.objects.get(oid)
+    return read(context.system.table_activity(item) if isinstance(item, Table) else _NOTHING)
 
 
 for _name, _read in _ACTIVITY.items():
-    scalar(f"pg_stat_get_{_name}(oid)", context=True)(_activity(_read))
+    scalar(f"pg_stat_get_{_name}(oid)", context=True)(partial(_activity, _read))
 
 
 @scalar("pg_stat_get_db_numbackends(oid)", context=True, blocking=True)

@@ -9,7 +9,7 @@ from frontend.access.acl import PUBLIC, access_of
 from frontend.builtin.lookup import proc_of
 from frontend.builtin.procs import Proc, all_procs
 from frontend.evaluation.context import Context
-from frontend.sql.system_catalog.information_schema import SCHEMA, information_row, type_columns
+from frontend.sql.system_catalog.information_schema import SCHEMA, information_row, name_columns, type_columns
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.sql.system_catalog.routines import parameters_of
 from storage.catalog.objects import Routine
@@ -27,24 +27,16 @@ def _visible(context: Context) -> Iterator[tuple[Proc, Routine | None]]:
 
 
 def _names(context: Context, proc: Proc, routine: Routine | None, *, is_specific_only: bool = False) -> dict[str, str]:
-    database, suffix = context.database_name, f"_{proc.oid}"
     schema = "pg_catalog" if routine is None else context.catalog.objects[routine.schema].name
-    names = {
-        "specific_catalog": database,
-        "specific_schema": schema,
-        "specific_name": proc.name[: 63 - len(suffix)] + suffix,
-    }
-    return (
-        names
-        if is_specific_only
-        else names | {"routine_catalog": database, "routine_schema": schema, "routine_name": proc.name}
-    )
+    suffix = f"_{proc.oid}"
+    names = name_columns(context, "specific", schema, proc.name[: 63 - len(suffix)] + suffix)
+    return names if is_specific_only else names | name_columns(context, "routine", schema, proc.name)
 
 
 def _type(context: Context, oid: int, prefix: str) -> dict[str, Any]:
     found = type_columns(context.catalog, oid, -1)
-    named = {f"{prefix}udt_{part}": found[f"udt_{part}"] for part in ("schema", "name")}
-    return {"data_type": found["data_type"], f"{prefix}udt_catalog": context.database_name, **named}
+    named = name_columns(context, f"{prefix}udt", found["udt_schema"], found["udt_name"])
+    return {"data_type": found["data_type"], **named}
 
 
 @rows_of(SCHEMA, "routines", from_catalog=False)
@@ -76,10 +68,8 @@ def _routines(context: Context) -> Iterator[Row]:
 @rows_of(SCHEMA, "parameters", from_catalog=False)
 def _parameters(context: Context) -> Iterator[Row]:
     for proc, routine in _visible(context):
-        names, is_shown = (
-            _names(context, proc, routine, is_specific_only=True),
-            routine and context.principal.owns(routine),
-        )
+        names = _names(context, proc, routine, is_specific_only=True)
+        is_shown = routine and context.principal.owns(routine)
         for position, (name, oid, mode, default) in enumerate(parameters_of(context, proc), 1):
             yield information_row(
                 "parameters",

@@ -70,6 +70,11 @@ def information_row(relation: str, **values: Any) -> Row:
     return tuple(row)
 
 
+def name_columns(context: Context, noun: str, schema: str, name: str) -> dict[str, str]:
+    """Return the three columns by which information_schema names an object, such as a "table" or a "udt"."""
+    return {f"{noun}_catalog": context.database_name, f"{noun}_schema": schema, f"{noun}_name": name}
+
+
 def _yes(flag: bool) -> str:
     return "YES" if flag else "NO"
 
@@ -104,7 +109,7 @@ def _schemata(context: Context) -> Iterator[Row]:
 @rows_by_object(SCHEMA, "tables", keys=("table_name",))
 def _tables(context: Context, objects: Objects) -> Iterator[Row]:
     def row(schema: str, name: str, kind: str, is_insertable: bool) -> Row:
-        names = {"table_catalog": context.database_name, "table_schema": schema, "table_name": name}
+        names = name_columns(context, "table", schema, name)
         return information_row(
             "tables", **names, table_type=kind, is_insertable_into=_yes(is_insertable), is_typed="NO"
         )
@@ -123,9 +128,7 @@ def _views(context: Context, objects: Objects) -> Iterator[Row]:
             writable = _yes(bool(writable_columns(context, item)))
             yield information_row(
                 "views",
-                table_catalog=context.database_name,
-                table_schema=schema,
-                table_name=item.name,
+                **name_columns(context, "table", schema, item.name),
                 view_definition=view_definition(context, item),
                 check_option=item.check_option.upper() or "NONE",
                 is_updatable=writable,
@@ -202,12 +205,16 @@ def type_columns(catalog: Catalog, type_oid: int, typmod: int) -> dict[str, Any]
     return values
 
 
+def domain_of(catalog: Catalog, column: Column) -> Domain | None:
+    """Return the column's type if it is a domain."""
+    record = catalog.user_type(column.type)
+    return record if isinstance(record, Domain) and record.oid == column.type else None
+
+
 def _of_column(catalog: Catalog, column: Column) -> dict[str, Any]:
     """Return `type_columns` for a column's type, or for the base type if the type is a domain."""
-    record = catalog.user_type(column.type)
-    if isinstance(record, Domain) and record.oid == column.type:
-        return type_columns(catalog, record.type, record.typmod)
-    return type_columns(catalog, column.type, column.typmod)
+    typed = domain_of(catalog, column) or column
+    return type_columns(catalog, typed.type, typed.typmod)
 
 
 def _identity_columns(catalog: Catalog, column: Column) -> dict[str, Any]:
@@ -228,65 +235,38 @@ def _identity_columns(catalog: Catalog, column: Column) -> dict[str, Any]:
 
 @rows_by_object(SCHEMA, "columns", keys=("table_name",), by_search_path=True)
 def _columns(context: Context, objects: Objects) -> Iterator[Row]:
-    database = context.database_name
     for relation in _system_relations(objects):
-        for number, (name, type_oid, typmod) in enumerate(relation.columns, 1):
-            yield information_row(
-                "columns",
-                table_catalog=database,
-                table_schema=relation.schema,
-                table_name=relation.name,
-                column_name=name,
-                ordinal_position=number,
-                is_nullable=_yes(not relation.not_null[number - 1]),
-                udt_catalog=database,
-                dtd_identifier=str(number),
-                is_self_referencing="NO",
-                is_identity="NO",
-                identity_cycle="NO",
-                is_generated="NEVER",
-                is_updatable="NO",
-                **type_columns(context.catalog, type_oid, typmod),
-            )
+        for number, (name, oid, typmod) in enumerate(relation.columns, 1):
+            column = Column(number=number, name=name, type=oid, typmod=typmod, not_null=relation.not_null[number - 1])
+            yield _column_row(context, relation.schema, relation.name, column, False)
     for schema, item in _relations(context, objects):
-        writable = writable_columns(context, item) if isinstance(item, View) else frozenset()
+        writable = writable_columns(context, item) if isinstance(item, View) else None
         for column in item.columns:
-            if column.dropped:
-                continue
-            shown = None if column.default is None else expression_text(context, column.default)
-            yield information_row(
-                "columns",
-                table_catalog=database,
-                table_schema=schema,
-                table_name=item.name,
-                column_name=column.name,
-                ordinal_position=column.number,
-                column_default=None if column.generated else shown,
-                is_nullable=_yes(not (column.not_null or _refuses_null(context.catalog, column.type))),
-                udt_catalog=database,
-                dtd_identifier=str(column.number),
-                is_self_referencing="NO",
-                is_generated="ALWAYS" if column.generated else "NEVER",
-                generation_expression=shown if column.generated else None,
-                is_updatable=_yes(isinstance(item, Table) or column.name in writable),
-                **collation_columns(context, column.collation),
-                **_identity_columns(context.catalog, column),
-                **_of_column(context.catalog, column),
-                **_domain_columns(context, column),
-            )
+            if not column.dropped:
+                yield _column_row(context, schema, item.name, column, writable is None or column.name in writable)
 
 
-def _refuses_null(catalog: Catalog, type_oid: int) -> bool:
-    record = catalog.user_type(type_oid)
-    return isinstance(record, Domain) and record.oid == type_oid and record.not_null
-
-
-def _domain_columns(context: Context, column: Column) -> dict[str, Any]:
-    record = context.catalog.user_type(column.type)
-    if not isinstance(record, Domain) or record.oid != column.type:
-        return {}
-    schema = schema_name(context.catalog, record)
-    return {"domain_catalog": context.database_name, "domain_schema": schema, "domain_name": record.name}
+def _column_row(context: Context, schema: str, table: str, column: Column, is_updatable: bool) -> Row:
+    shown = None if column.default is None else expression_text(context, column.default)
+    domain = domain_of(context.catalog, column)
+    return information_row(
+        "columns",
+        **name_columns(context, "table", schema, table),
+        column_name=column.name,
+        ordinal_position=column.number,
+        column_default=None if column.generated else shown,
+        is_nullable=_yes(not (column.not_null or (domain and domain.not_null))),
+        udt_catalog=context.database_name,
+        dtd_identifier=str(column.number),
+        is_self_referencing="NO",
+        is_generated="ALWAYS" if column.generated else "NEVER",
+        generation_expression=shown if column.generated else None,
+        is_updatable=_yes(is_updatable),
+        **collation_columns(context, column.collation),
+        **_identity_columns(context.catalog, column),
+        **_of_column(context.catalog, column),
+        **(name_columns(context, "domain", schema_name(context.catalog, domain), domain.name) if domain else {}),
+    )
 
 
 @rows_of(SCHEMA, "column_udt_usage")
@@ -301,7 +281,6 @@ def _column_udt_usage(context: Context) -> Iterator[Row]:
 
 @rows_by_object(SCHEMA, "element_types", keys=("object_name",))
 def _element_types(context: Context, objects: Objects) -> Iterator[Row]:
-    database = context.database_name
     for schema, item in _relations(context, objects):
         for column in item.columns:
             element = type_by_oid(column.type).element
@@ -310,15 +289,11 @@ def _element_types(context: Context, objects: Objects) -> Iterator[Row]:
             udt = type_columns(context.catalog, element, -1)
             yield information_row(
                 "element_types",
-                object_catalog=database,
-                object_schema=schema,
-                object_name=item.name,
+                **name_columns(context, "object", schema, item.name),
                 object_type="VIEW" if isinstance(item, View) else "TABLE",
                 collection_type_identifier=str(column.number),
                 data_type=udt["data_type"],
-                udt_catalog=database,
-                udt_schema=udt["udt_schema"],
-                udt_name=udt["udt_name"],
+                **name_columns(context, "udt", udt["udt_schema"], udt["udt_name"]),
                 dtd_identifier=f"a{column.number}",
             )
 

@@ -6,7 +6,13 @@ from collections.abc import Iterator
 
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.collations import collation_columns
-from frontend.sql.system_catalog.information_schema import SCHEMA, information_row, type_columns
+from frontend.sql.system_catalog.information_schema import (
+    SCHEMA,
+    domain_of,
+    information_row,
+    name_columns,
+    type_columns,
+)
 from frontend.sql.system_catalog.object_ddl import expression_text, schema_name, type_text
 from frontend.sql.system_catalog.registry import Row, rows_of
 from storage.catalog.objects import CompositeType, Domain, Table, View
@@ -27,9 +33,7 @@ def _domain_rows(context: Context) -> Iterator[Row]:
             described["data_type"] = type_text(context, domain.type)
         yield information_row(
             "domains",
-            domain_catalog=database,
-            domain_schema=schema,
-            domain_name=domain.name,
+            **name_columns(context, "domain", schema, domain.name),
             domain_default=None if domain.default is None else expression_text(context, domain.default),
             udt_catalog=database,
             dtd_identifier="1",
@@ -44,9 +48,7 @@ def _user_defined_types(context: Context) -> Iterator[Row]:
         if isinstance(item, CompositeType):
             yield information_row(
                 "user_defined_types",
-                user_defined_type_catalog=context.database_name,
-                user_defined_type_schema=schema_name(context.catalog, item),
-                user_defined_type_name=item.name,
+                **name_columns(context, "user_defined_type", schema_name(context.catalog, item), item.name),
                 user_defined_type_category="STRUCTURED",
                 is_instantiable="YES",
             )
@@ -54,22 +56,17 @@ def _user_defined_types(context: Context) -> Iterator[Row]:
 
 @rows_of(SCHEMA, "attributes")
 def _attributes(context: Context) -> Iterator[Row]:
-    database = context.database_name
     for item in context.catalog.types:
         for attribute in item.attributes if isinstance(item, CompositeType) else ():
             if not attribute.dropped:
                 described = type_columns(context.catalog, attribute.type, attribute.typmod)
                 yield information_row(
                     "attributes",
-                    udt_catalog=database,
-                    udt_schema=schema_name(context.catalog, item),
-                    udt_name=item.name,
+                    **name_columns(context, "udt", schema_name(context.catalog, item), item.name),
                     attribute_name=attribute.name,
                     ordinal_position=attribute.number,
                     is_nullable="YES",
-                    attribute_udt_catalog=database,
-                    attribute_udt_schema=described.pop("udt_schema"),
-                    attribute_udt_name=described.pop("udt_name"),
+                    **name_columns(context, "attribute_udt", described.pop("udt_schema"), described.pop("udt_name")),
                     dtd_identifier=str(attribute.number),
                     is_derived_reference_attribute="NO",
                     **collation_columns(context, attribute.collation),
@@ -100,7 +97,6 @@ def _column_domain_usage(context: Context) -> Iterator[Row]:
         if not isinstance(relation, Table | View):
             continue
         for column in relation.columns:
-            domain = catalog.user_type(column.type)
-            if isinstance(domain, Domain) and domain.oid == column.type and not column.dropped:
+            if (domain := domain_of(catalog, column)) and not column.dropped:
                 where = (database, schema_name(catalog, relation), relation.name, column.name)
                 yield (database, schema_name(catalog, domain), domain.name, *where)

@@ -90,10 +90,11 @@ def _with_short_types(context: Context, text: str) -> str:
         if qualified in text:
             names[qualified] = type_text(context, item.oid)
 
-    def shortened(match: re.Match[str]) -> str:
-        return "::" + names.get(match[1], match[1]) if match[1] else match[0]
-
-    return _CAST_TO_QUALIFIED.sub(shortened, text) if names else text
+    return (
+        _CAST_TO_QUALIFIED.sub(lambda cast: "::" + names[cast[1]] if cast[1] in names else cast[0], text)
+        if names
+        else text
+    )
 
 
 def type_text(context: Context, oid: int, typmod: int | None = None) -> str:
@@ -190,19 +191,17 @@ def constraint_definition(
     """Return a constraint's definition, as pg_get_constraintdef does. `readable` selects pretty-printing."""
     if constraint.kind == "c":
         condition = expression_text(context, constraint.expression or "", table)
-        condition = (
-            condition
-            if condition.endswith(")") and isinstance(parsed_expression(condition), FunctionCall)
-            else parenthesised(condition)
-        )
+        if not (condition.endswith(")") and isinstance(parsed_expression(condition), FunctionCall)):
+            condition = parenthesised(condition)
         if readable:
             condition = pretty(condition)
         if isinstance(table, Domain):  # Pretty-printing turns VALUE into lowercase, like a column name.
             condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
         text = f"CHECK ({condition})"
         return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
+    timing = " DEFERRABLE" * constraint.deferrable + " INITIALLY DEFERRED" * constraint.initially_deferred
     if constraint.kind == "t":
-        return "TRIGGER" + " DEFERRABLE" * constraint.deferrable + " INITIALLY DEFERRED" * constraint.initially_deferred
+        return "TRIGGER" + timing
     assert isinstance(table, Table)
     catalog = context.catalog
     match constraint.kind:
@@ -212,10 +211,8 @@ def constraint_definition(
             if isinstance(index, Index) and index.nulls_not_distinct:
                 text += " NULLS NOT DISTINCT"
             text += f" ({column_list(table.columns, constraint.columns)})"
-            if isinstance(index, Index) and index.include:
-                text += f" INCLUDE ({column_list(table.columns, index.include)})"
-            if isinstance(index, Index) and index.options:
-                text += f" WITH ({_options(index.options)})"
+            if isinstance(index, Index):
+                text += _included(table, index) + _options(index)
         case "x":
             text = _exclusion_definition(context, table, catalog.index(constraint.index), readable=readable)
         case _:
@@ -232,13 +229,7 @@ def constraint_definition(
                 text += f" ON DELETE {_ACTIONS[constraint.on_delete]}"
                 if constraint.on_delete_columns:
                     text += f" ({column_list(table.columns, constraint.on_delete_columns)})"
-    if constraint.deferrable:
-        text += " DEFERRABLE"
-    if constraint.initially_deferred:
-        text += " INITIALLY DEFERRED"
-    if not constraint.validated:
-        text += " NOT VALID"
-    return text
+    return text + timing + " NOT VALID" * (not constraint.validated)
 
 
 def _exclusion_definition(context: Context, table: Table, index: Index, *, readable: bool) -> str:
@@ -246,22 +237,23 @@ def _exclusion_definition(context: Context, table: Table, index: Index, *, reada
         f"{key_definition(context, table, part, readable=readable)} WITH {operator_text(context, operator, part.type)}"
         for part, operator in zip(index.key, index.operators, strict=True)
     ]
-    text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
-    if index.include:
-        text += f" INCLUDE ({column_list(table.columns, index.include)})"
-    if index.options:
-        text += f" WITH ({_options(index.options)})"
-    if index.predicate is not None:
-        condition = expression_text(context, index.predicate, table)
-        condition = condition if _stands_alone(condition) else parenthesised(condition)
-        text += f" WHERE ({pretty(condition) if readable else condition})"
-    return text
+    text = f"EXCLUDE USING {index.method} ({', '.join(parts)}){_included(table, index)}{_options(index)}"
+    return (
+        text if index.predicate is None else f"{text} WHERE ({_condition(context, table, index.predicate, readable)})"
+    )
 
 
-def _stands_alone(text: str) -> bool:
-    """Check whether a stored condition is a single column or function call."""
+def _included(table: Table, index: Index) -> str:
+    return f" INCLUDE ({column_list(table.columns, index.include)})" if index.include else ""
+
+
+def _condition(context: Context, table: Table, stored: str, readable: bool) -> str:
+    """Return an index's predicate, in parentheses unless it is a single column or function call."""
+    text = expression_text(context, stored, table)
     node = parsed_expression(text)
-    return isinstance(node, ast.ColumnReference) or is_call(node)
+    if not (isinstance(node, ast.ColumnReference) or is_call(node)):
+        text = parenthesised(text)
+    return pretty(text) if readable else text
 
 
 def parenthesised(text: str) -> str:
@@ -295,8 +287,9 @@ def _is_parenthesised(text: str) -> bool:
     return False
 
 
-def _options(options: dict[str, str]) -> str:
-    return ", ".join(f"{name}={_option_value(value)}" for name, value in options.items())
+def _options(index: Index) -> str:
+    listed = ", ".join(f"{name}={_option_value(value)}" for name, value in index.options.items())
+    return f" WITH ({listed})" if listed else ""
 
 
 def _option_value(value: str) -> str:
@@ -371,17 +364,9 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
         f"CREATE {'UNIQUE ' if index.unique else ''}INDEX {index_name} ON {name} USING "
         f"{index.method} ({', '.join(keys)})"
     )
-    if index.include:
-        text += f" INCLUDE ({column_list(table.columns, index.include)})"
-    if index.nulls_not_distinct:
-        text += " NULLS NOT DISTINCT"
-    if index.options:
-        text += f" WITH ({_options(index.options)})"
+    text += _included(table, index) + " NULLS NOT DISTINCT" * index.nulls_not_distinct + _options(index)
     if index.predicate is not None:
-        condition = expression_text(context, index.predicate, table)
-        if not _stands_alone(condition):
-            condition = parenthesised(condition)
-        text += f" WHERE {condition if qualified else pretty(condition)}"
+        text += f" WHERE {_condition(context, table, index.predicate, not qualified)}"
     return text
 
 

@@ -40,12 +40,6 @@ def split_name(text: str) -> list[str]:
     raise SqlError("42602", "invalid name syntax")
 
 
-def _builtin_name(text: str) -> str | None:
-    """Return the last part of a pg_catalog object's name, or None if the name has another schema."""
-    parts = split_name(text)
-    return parts[-1] if len(parts) == 1 or parts[-2] == "pg_catalog" else None
-
-
 # ── regclass ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -192,14 +186,13 @@ def type_from_text(text: str, context: Context) -> int:
     oid = types.lookup(parts, context.search_path)
     if oid is not None:
         return types.array(oid) if is_array else oid
-    builtin = _builtin_name(bare)
+    *schemas, builtin = split_name(bare)
     schema = parts[-2] if len(parts) > 1 else "pg_catalog"
     if schema not in registry.SYSTEM_SCHEMAS and context.catalog.schema(schema) is None:
         raise SqlError("3F000", f'schema "{schema}" does not exist')
-    for row in catalog_rows.builtin_rows("pg_type"):
-        if row[1] == builtin:
-            found: int = row[0]
-            return found
+    for oid, known in _system_types().items():
+        if known == builtin and (not schemas or schemas[-1] == "pg_catalog"):
+            return oid
     raise SqlError("42704", f'type "{text}" does not exist')
 
 

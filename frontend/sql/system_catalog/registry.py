@@ -21,6 +21,8 @@ from functools import cache
 from itertools import chain
 from typing import Any
 
+from msgspec import Struct
+
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import SHARED_CACHE_BUILDERS
@@ -64,7 +66,7 @@ PARTIAL_LOOKUPS_MAX = 64
 """After this many distinct lookups in one catalog, computing all rows once is cheaper than further lookups."""
 
 
-class _RowCache:
+class _RowCache(Struct, eq=False):
     """A relation's cached results for one catalog and, if the rows depend on it, one search path.
 
     Attributes:
@@ -73,17 +75,14 @@ class _RowCache:
         found: Results of lookups that were answered without `rows`, by column position and value.
     """
 
-    __slots__ = ("catalog", "found", "indexes", "rows", "search_path")
-
-    def __init__(self, catalog: Catalog, search_path: Sequence[str] | None) -> None:
-        self.catalog = catalog
-        self.search_path = search_path
-        self.rows: list[Row] | None = None
-        self.indexes: dict[int, dict[Any, list[Row]]] = {}
-        self.found: dict[tuple[int, Any], list[Row]] = {}
+    catalog: Catalog
+    search_path: Sequence[str] | None
+    rows: list[Row] | None = None
+    indexes: dict[int, dict[Any, list[Row]]] = {}
+    found: dict[tuple[int, Any], list[Row]] = {}
 
 
-class VirtualRelation:
+class VirtualRelation(Struct, eq=False):
     """One system relation, whose rows are computed on demand.
 
     Attributes:
@@ -96,37 +95,23 @@ class VirtualRelation:
         lookup_keys: Indexes of the columns by which `lookup` finds rows without computing all of them.
     """
 
-    __slots__ = (
-        "_batches", "_by_search_path", "_from_catalog", "_kept", "_overlay", "_rows", "_rows_about", "columns",
-        "conditioned", "lookup_keys", "name", "not_null", "oid", "order", "row_type", "schema", "schema_oid",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        schema: str,
-        name: str,
-        oid: int,
-        row_type: int,
-        columns: Sequence[tuple[str, int, int]],
-        not_null: Sequence[bool],
-    ) -> None:
-        self.schema = schema
-        self.schema_oid = SYSTEM_SCHEMAS[schema]
-        self.name = name
-        self.oid = oid
-        self.row_type = row_type
-        self.columns = tuple(columns)
-        self.not_null = tuple(not_null)
-        self.conditioned: frozenset[int] = frozenset()
-        self.order = -1
-        self._rows: RowsFunction | None = None
-        self._batches: BatchesFunction | None = None
-        self._from_catalog = False
-        self._by_search_path = False
-        self._rows_about: ObjectRowsFunction | None = None
-        self.lookup_keys: frozenset[int] = frozenset()
-        self._overlay: Overlay | None = None
-        self._kept: dict[int, _RowCache] = {}
+    schema: str
+    schema_oid: int
+    name: str
+    oid: int
+    row_type: int
+    columns: tuple[tuple[str, int, int], ...]
+    not_null: tuple[bool, ...]
+    conditioned: frozenset[int] = frozenset()
+    order: int = -1
+    lookup_keys: frozenset[int] = frozenset()
+    _rows: RowsFunction | None = None
+    _batches: BatchesFunction | None = None
+    _from_catalog: bool = False
+    _by_search_path: bool = False
+    _rows_about: ObjectRowsFunction | None = None
+    _overlay: Overlay | None = None
+    _kept: dict[int, _RowCache] = {}
 
     def __repr__(self) -> str:
         return f"<VirtualRelation {self.schema}.{self.name}>"
@@ -469,14 +454,14 @@ def _relations() -> dict[tuple[str, str], VirtualRelation]:
         ("information_schema", catalog_rows.information_schema_relations()),
     ):
         for name, fact in described.items():
-            columns = [(column.name, column.type, column.typmod) for column in fact.columns]
+            columns = tuple([(column.name, column.type, column.typmod) for column in fact.columns])
+            not_null = tuple([column.not_null for column in fact.columns])
             found[schema, name] = VirtualRelation(
-                schema, name, fact.oid, fact.row_type, columns, [column.not_null for column in fact.columns]
+                schema, SYSTEM_SCHEMAS[schema], name, fact.oid, fact.row_type, columns, not_null
             )
-    for place, (name, described_columns) in enumerate(_SYS_COLUMNS.items()):
-        columns = [(column, type_oid, -1) for column, type_oid in described_columns]
-        oid = FIRST_SYS_RELATION_OID + place
-        found["sys", name] = VirtualRelation("sys", name, oid, 0, columns, [False] * len(columns))
+    for oid, (name, described_columns) in enumerate(_SYS_COLUMNS.items(), FIRST_SYS_RELATION_OID):
+        columns = tuple([(column, type_oid, -1) for column, type_oid in described_columns])
+        found["sys", name] = VirtualRelation("sys", SYS_SCHEMA_OID, name, oid, 0, columns, (False,) * len(columns))
     return found
 
 
@@ -501,36 +486,15 @@ def find_by_oid(oid: int) -> VirtualRelation | None:
     return _by_oid().get(oid)
 
 
-class SequenceRelation(VirtualRelation):
-    """A sequence as a relation for SELECT, with one row (last_value, log_cnt, is_called)."""
-
-    __slots__ = ("_sequence",)
-
-    def __init__(self, schema: str, sequence: SequenceRecord) -> None:
-        columns = (("last_value", 20, -1), ("log_cnt", 20, -1), ("is_called", 16, -1))
-        self.schema = schema
-        self.schema_oid = sequence.schema
-        self.name = sequence.name
-        self.oid = sequence.oid
-        self.row_type = 0
-        self.columns = columns
-        self.not_null = (True, True, True)
-        self._sequence = sequence
-        self.conditioned = frozenset()
-        self.order = -1
-        self._rows = self._position
-        self._batches = None
-        self._from_catalog = False
-        self.lookup_keys = frozenset()
-
-    def _position(self, context: Context) -> Iterable[Row]:
-        last, is_called = context.system.sequence_position(self._sequence)
-        yield (last, 0, is_called)
-
-
 def sequence_relation(schema: str, sequence: SequenceRecord) -> VirtualRelation:
     """Return the virtual relation that a query reads when its FROM clause names a sequence."""
-    return SequenceRelation(schema, sequence)
+
+    def rows(context: Context) -> Iterable[Row]:
+        last, is_called = context.system.sequence_position(sequence)
+        yield (last, 0, is_called)
+
+    columns = (("last_value", 20, -1), ("log_cnt", 20, -1), ("is_called", 16, -1))
+    return VirtualRelation(schema, sequence.schema, sequence.name, sequence.oid, 0, columns, (True,) * 3, _rows=rows)
 
 
 def all_relations() -> Iterable[VirtualRelation]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from functools import cache
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from frontend.access.privileges import builtin_access
 from frontend.builtin import catalog_rows
@@ -172,24 +172,31 @@ def _persistence(catalog: Catalog, item: Table | View | Index | SequenceRecord |
     return "u" if not isinstance(item, View | Index | CompositeType) and item.unlogged else "p"
 
 
-def _class_row(
-    catalog: Catalog,
-    item: Table | View | Index | SequenceRecord | CompositeType,
-    *,
-    kind: str,
-    method: int,
-    storage: int,
-    row_type: int,
-    width: int,
-    checks: int = 0,
-    has_index: bool = False,
-    has_rules: bool = False,
-    has_triggers: bool = False,
-    options: dict[str, str] | None = None,
-    row_security: tuple[bool, bool] = (False, False),
-    replica_identity: str = "n",
-    populated: bool = True,
-) -> Row:
+def _class_row(catalog: Catalog, item: Table | View | Index | SequenceRecord | CompositeType) -> Row:
+    method = storage = row_type = checks = 0
+    has_index = has_triggers = False
+    options: dict[str, str] = {}
+    row_security, replica_identity, populated = (False, False), "n", True
+    match item:
+        case Table():
+            kind, method, storage, row_type, width = "r", HEAP, item.storage, item.type, len(item.columns)
+            has_index, options, replica_identity = bool(item.indexes), item.options, item.replica_identity
+            if isinstance(item, MaterializedView):
+                kind, populated = "m", item.populated
+            else:
+                kinds = [constraint.kind for constraint in item.constraints]
+                checks, has_triggers = kinds.count("c"), bool("f" in kinds or item.referenced_by or item.triggers)
+                row_security = item.row_security, item.row_security_forced
+        case View():
+            kind, row_type, width, has_triggers = "v", item.type, len(item.columns), bool(item.triggers)
+            options = item.options | ({"check_option": item.check_option} if item.check_option else {})
+        case Index():
+            kind, method, storage = "i", ACCESS_METHODS[item.method], item.oid
+            width, options = len(item.key) + len(item.include), item.options
+        case SequenceRecord():
+            kind, storage, width = "S", item.oid, 3
+        case CompositeType():
+            kind, row_type, width = "c", item.oid, len(item.attributes)
     oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
     is_partition = isinstance(item, Table | Index) and bool(item.parent)
     table = catalog.table(item.table) if isinstance(item, Index) else item
@@ -199,9 +206,9 @@ def _class_row(
     return (
         oid, item.name, item.schema, row_type, 0, item.owner, method, storage, 0,
         1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "viIc" else -1.0, 0, 0, has_index, False,
-        _persistence(catalog, item), kind, width, checks, has_rules, has_triggers, has_partitions, *row_security,
+        _persistence(catalog, item), kind, width, checks, kind in "vm", has_triggers, has_partitions, *row_security,
         populated, replica_identity, is_partition, 0, 0, 0, acl_texts(catalog, acl),
-        [f"{name}={value}" for name, value in (options or {}).items() if not name.startswith("toast.")] or None,
+        [f"{name}={value}" for name, value in options.items() if not name.startswith("toast.")] or None,
         f"{BOUND_PREFIX}{oid}}}" if is_partition and item is table else None,
     )  # fmt: skip
 
@@ -216,91 +223,29 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
                 False, "p", "v", len(relation.columns), 0, False, False, False, False, False, True, "n", False, 0, 0, 0,
                 acl_texts(context.catalog, builtin_access(context.catalog, "relation", relation.oid).acl), None, None,
             )  # fmt: skip
-    catalog = context.catalog
     for item in objects:
-        match item:
-            case MaterializedView():
-                yield _class_row(
-                    catalog,
-                    item,
-                    kind="m",
-                    method=HEAP,
-                    storage=item.storage,
-                    row_type=item.type,
-                    width=len(item.columns),
-                    has_index=bool(item.indexes),
-                    has_rules=True,
-                    options=item.options,
-                    replica_identity=item.replica_identity,
-                    populated=item.populated,
-                )
-            case Table():
-                foreign = any(constraint.kind == "f" for constraint in item.constraints) or bool(item.referenced_by)
-                yield _class_row(
-                    catalog,
-                    item,
-                    kind="r",
-                    method=HEAP,
-                    storage=item.storage,
-                    row_type=item.type,
-                    width=len(item.columns),
-                    checks=sum(1 for constraint in item.constraints if constraint.kind == "c"),
-                    has_index=bool(item.indexes),
-                    has_triggers=foreign or bool(item.triggers),
-                    options=item.options,
-                    row_security=(item.row_security, item.row_security_forced),
-                    replica_identity=item.replica_identity,
-                )
-            case View():
-                options = dict(item.options)
-                if item.check_option:
-                    options["check_option"] = item.check_option
-                yield _class_row(
-                    catalog,
-                    item,
-                    kind="v",
-                    method=0,
-                    storage=0,
-                    row_type=item.type,
-                    width=len(item.columns),
-                    has_rules=True,
-                    has_triggers=bool(item.triggers),
-                    options=options,
-                )
-            case Index():
-                yield _class_row(
-                    catalog,
-                    item,
-                    kind="i",
-                    method=ACCESS_METHODS[item.method],
-                    storage=item.oid,
-                    row_type=0,
-                    width=len(item.key) + len(item.include),
-                    options=item.options,
-                )
-            case SequenceRecord():
-                yield _class_row(catalog, item, kind="S", method=0, storage=item.oid, row_type=0, width=3)
-            case CompositeType():
-                width = len(item.attributes)
-                yield _class_row(catalog, item, kind="c", method=0, storage=0, row_type=item.oid, width=width)
+        if isinstance(item, Table | View | Index | SequenceRecord | CompositeType):
+            yield _class_row(context.catalog, item)
 
 
 # ── pg_attribute ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _attribute(
-    relation: int, name: str, type_oid: int, number: int, typmod: int = -1, *, not_null: bool = False,
-    has_default: bool = False, has_missing: bool = False, identity: str = "", generated: str = "",
-    dropped: bool = False, target: int = -1, collation: int | None = None, stored: str = "", compressed: str = "",
-    options: dict[str, str] | None = None, acl: list[str] | None = None, is_inherited: bool = False,
-) -> Row:  # fmt: skip
-    layout = layout_of(type_oid)
+def _attribute(relation: int, name: str, type_oid: int, number: int, typmod: int = -1, **fields: Any) -> Row:
+    """Return the pg_attribute row of a column that has no record in the catalog. `fields` are those of `Column`."""
+    fields["collation"] = layout_of(type_oid).collation
+    return _column_row(relation, Column(number=number, name=name, type=type_oid, typmod=typmod, **fields), None, False)
+
+
+def _column_row(relation: int, column: Column, acl: list[str] | None, is_inherited: bool) -> Row:
+    layout, dropped = layout_of(column.type), column.dropped
     return (
-        relation, name, 0 if dropped else type_oid, layout.length, number, -1, typmod, 1 if _is_array(type_oid) else 0,
-        layout.by_value, layout.alignment, stored or layout.storage, compressed, not_null, has_default, has_missing,
-        identity, generated, dropped, not is_inherited, int(is_inherited), target,
-        layout.collation if collation is None else collation, acl,
-        [f"{option}={value}" for option, value in options.items()] if options else None, None, None,
+        relation, column.name, 0 if dropped else column.type, layout.length, column.number, -1, column.typmod,
+        int(_is_array(column.type)), layout.by_value, layout.alignment, column.stored or layout.storage,
+        column.compressed, column.not_null, column.default is not None, column.missing is not None and not dropped,
+        column.identity, "s" if column.generated else "", dropped, not is_inherited, int(is_inherited),
+        0 if dropped else column.statistics_target, column.collation, acl,
+        [f"{option}={value}" for option, value in column.options.items()] if column.options else None, None, None,
     )  # fmt: skip
 
 
@@ -326,7 +271,7 @@ _SYSTEM_ATTRIBUTES = (
 
 def _system_attributes(relation: int) -> Iterator[Row]:
     for name, type_oid, number in _SYSTEM_ATTRIBUTES:
-        yield _attribute(relation, name, type_oid, number, not_null=True, target=0)
+        yield _attribute(relation, name, type_oid, number, not_null=True, statistics_target=0)
 
 
 @cache
@@ -341,26 +286,7 @@ def _columns(
     catalog: Catalog, relation: int, columns: Sequence[Column], *, is_inherited: bool = False
 ) -> Iterator[Row]:
     for column in columns:
-        yield _attribute(
-            relation,
-            column.name,
-            column.type,
-            column.number,
-            column.typmod,
-            not_null=column.not_null,
-            has_default=column.default is not None,
-            has_missing=column.missing is not None and not column.dropped,
-            identity=column.identity,
-            generated="s" if column.generated else "",
-            dropped=column.dropped,
-            target=0 if column.dropped else column.statistics_target,
-            collation=column.collation,
-            stored=column.stored,
-            compressed=column.compressed,
-            options=column.options,
-            acl=acl_texts(catalog, column.acl),
-            is_inherited=is_inherited and not column.dropped,
-        )
+        yield _column_row(relation, column, acl_texts(catalog, column.acl), is_inherited and not column.dropped)
 
 
 def key_column_name(table: Table, part: KeyPart, used: Sequence[str]) -> str:
@@ -646,18 +572,8 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
 
 @rows_of("pg_catalog", "pg_sequence")
 def _pg_sequence(context: Context) -> Iterator[Row]:
-    for item in context.catalog.objects.values():
-        if isinstance(item, SequenceRecord):
-            yield (
-                item.oid,
-                item.type,
-                item.start,
-                item.increment,
-                item.maximum,
-                item.minimum,
-                item.cache,
-                item.cycle,
-            )
+    for item in context.catalog.all_of(SequenceRecord):
+        yield (item.oid, item.type, item.start, item.increment, item.maximum, item.minimum, item.cache, item.cycle)
 
 
 _TOKEN_ESCAPES = re.compile(r'[ \n\t(){}\\]|^[<"0-9]|^[+-](?=[0-9.])')

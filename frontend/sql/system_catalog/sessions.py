@@ -55,7 +55,7 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
             session.database, None if database is None else database.name, session.process_id, None, session.role,
             None if role is None else role.name, session.application_name,
         )  # fmt: skip
-        if not _sees(context, session):
+        if not sees_session_of(context, session.role):
             yield (*who, *[None] * 13, "<insufficient privilege>", None)
             continue
         wait: tuple[str | None, str | None] = (None, None)
@@ -80,7 +80,7 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_stat_ssl", from_catalog=False)
 def _pg_stat_ssl(context: Context) -> Iterator[Row]:
     for session in [session for node in context.system.activity() for session in node.sessions]:
-        seen = _sees(context, session)
+        seen = sees_session_of(context, session.role)
         version, cipher, bits = session.tls if seen else (None, None, None)
         certificate = (
             _certificate(session.certificate) if seen and session.certificate is not None else (None, None, None)
@@ -91,7 +91,7 @@ def _pg_stat_ssl(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_stat_gssapi", from_catalog=False)
 def _pg_stat_gssapi(context: Context) -> Iterator[Row]:
     for session in [session for node in context.system.activity() for session in node.sessions]:
-        if _sees(context, session):
+        if sees_session_of(context, session.role):
             yield (session.process_id, False, None, False, False)
 
 
@@ -103,10 +103,6 @@ def _certificate(encoded: bytes) -> tuple[str, Decimal, str]:
         for name in (certificate.subject, certificate.issuer)
     )
     return subject, Decimal(certificate.serial_number), issuer
-
-
-def _sees(context: Context, session: SessionRow) -> bool:
-    return sees_session_of(context, session.role)
 
 
 def sees_session_of(context: Context, role: int) -> bool:
@@ -147,16 +143,7 @@ def _pg_locks(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_prepared_statements", from_catalog=False)
 def _pg_prepared_statements(context: Context) -> Iterator[Row]:
     for statement in context.system.prepared_statements():
-        yield (
-            statement.name,
-            statement.statement,
-            statement.prepare_time,
-            statement.parameter_types,
-            statement.result_types,
-            statement.from_sql,
-            0,
-            0,
-        )
+        yield (*statement, 0, 0)
 
 
 @rows_of("pg_catalog", "pg_cursors", from_catalog=False)

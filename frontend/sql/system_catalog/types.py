@@ -39,11 +39,7 @@ def _pg_type(context: Context, objects: Objects) -> Iterator[Row]:
     yield from catalog_rows.builtin_rows("pg_type")
     for item in objects:
         if isinstance(item, Table | View) and item.type:
-            yield (
-                item.type, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", item.oid, 0, 0,
-                item.array_type, _function("record_in"), _function("record_out"), _function("record_recv"),
-                _function("record_send"), 0, 0, 0, "d", "x", False, 0, -1, 0, 0, None, None, None,
-            )  # fmt: skip
+            yield _composite_row(item, item.type, item.oid, item.array_type, None)
             yield _array_row(item, item.array_type, item.type, "d")
         elif isinstance(item, UserType):
             row = _user_row(context.catalog, item)
@@ -60,42 +56,33 @@ def _builtin_types() -> dict[int, Row]:
     return {row[0]: row for row in catalog_rows.builtin_rows("pg_type")}
 
 
+def _conversions(name: str) -> list[int]:
+    return [_function(f"{name}_{suffix}") for suffix in ("in", "out", "recv", "send")]
+
+
+def _composite_row(item: Table | View | UserType, oid: int, relation: int, array: int, acl: list[str] | None) -> Row:
+    return (
+        oid, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", relation, 0, 0, array,
+        *_conversions("record"), 0, 0, 0, "d", "x", False, 0, -1, 0, 0, None, None, acl,
+    )  # fmt: skip
+
+
 def _user_row(catalog: Catalog, item: UserType) -> Row:
-    acl = acl_texts(catalog, item.acl)
+    acl, array = acl_texts(catalog, item.acl), array_of(item.oid)
+    head = item.oid, item.name, item.schema, item.owner
+    tail = False, 0, -1, 0, 0, None, None, acl  # from typnotnull on, for a type that is not a domain
     if isinstance(item, EnumType):
-        return (
-            item.oid, item.name, item.schema, item.owner, 4, True, "e", "E", False, True, ",", 0, 0, 0,
-            array_of(item.oid), _function("enum_in"), _function("enum_out"), _function("enum_recv"),
-            _function("enum_send"), 0, 0, 0, "i", "p", False, 0, -1, 0, 0, None, None, acl,
-        )  # fmt: skip
+        functions = *_conversions("enum"), 0, 0, 0
+        return (*head, 4, True, "e", "E", False, True, ",", 0, 0, 0, array, *functions, "i", "p", *tail)
     if isinstance(item, CompositeType):
-        return (
-            item.oid, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", item.relation, 0, 0,
-            array_of(item.oid), _function("record_in"), _function("record_out"), _function("record_recv"),
-            _function("record_send"), 0, 0, 0, "d", "x", False, 0, -1, 0, 0, None, None, acl,
-        )  # fmt: skip
+        return _composite_row(item, item.oid, item.relation, array, acl)
     if isinstance(item, UserRange | UserMultirange):
         kind, name = ("r", "range") if isinstance(item, UserRange) else ("m", "multirange")
-        return (
-            item.oid, item.name, item.schema, item.owner, -1, False, kind, "R", False, True, ",", 0, 0, 0,
-            array_of(item.oid), _function(f"{name}_in"), _function(f"{name}_out"), _function(f"{name}_recv"),
-            _function(f"{name}_send"), 0, 0, _function(f"{name}_typanalyze"), "d", "x", False, 0, -1, 0, 0, None, None,
-            acl,
-        )  # fmt: skip
+        functions = *_conversions(name), 0, 0, _function(f"{name}_typanalyze")
+        return (*head, -1, False, kind, "R", False, True, ",", 0, 0, 0, array, *functions, "d", "x", *tail)
     if isinstance(item, ExtensionType):
         like = _builtin_types()[like_built_in(item.oid)]
-        return (
-            item.oid,
-            item.name,
-            item.schema,
-            item.owner,
-            *like[4:8],
-            False,
-            *like[9:14],
-            array_of(item.oid),
-            *like[15:-1],
-            acl,
-        )
+        return (*head, *like[4:8], False, *like[9:14], array, *like[15:-1], acl)
     base = catalog.user_type(item.type)
     if base is None:
         source = _builtin_types()[item.type]
@@ -113,9 +100,8 @@ def _array_row(item: Table | View | UserType, oid: int, element: int, alignment:
     collation = item.collation if isinstance(item, Domain) else 0
     return (
         oid, array_type_name(item.name), item.schema, item.owner, -1, False, "b", "A", False, True, ",", 0,
-        _function("array_subscript_handler"), element, 0, _function("array_in"), _function("array_out"),
-        _function("array_recv"), _function("array_send"), 0, 0, _function("array_typanalyze"), alignment, "x", False, 0,
-        -1, 0, collation, None, None, None,
+        _function("array_subscript_handler"), element, 0, *_conversions("array"), 0, 0, _function("array_typanalyze"),
+        alignment, "x", False, 0, -1, 0, collation, None, None, None,
     )  # fmt: skip
 
 
