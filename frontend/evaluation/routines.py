@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
+from msgspec import Struct
+
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
     from frontend.evaluation.trigger_data import Row, TriggerData
@@ -14,7 +16,7 @@ ResultColumn = tuple[str, int, int]
 """(name, type OID, typmod)."""
 
 
-class CallSite:
+class CallSite(Struct, eq=False):
     """A call of a routine, with all that its compiled body depends on besides the session's scope.
 
     Attributes:
@@ -26,35 +28,14 @@ class CallSite:
         latest: The scope of the latest call and the body compiled for it, which saves a lookup in the node's cache.
     """
 
-    __slots__ = (
-        "argument_types",
-        "collation",
-        "columns",
-        "latest",
-        "oid",
-        "relation",
-        "result_type",
-        "transition_tables",
-    )
-
-    def __init__(
-        self,
-        oid: int,
-        argument_types: tuple[int, ...],
-        result_type: int,
-        columns: tuple[ResultColumn, ...] = (),
-        relation: int = 0,
-        transition_tables: tuple[str, ...] = (),
-        collation: int = 0,
-    ) -> None:
-        self.oid = oid
-        self.argument_types = argument_types
-        self.result_type = result_type
-        self.columns = columns
-        self.relation = relation
-        self.transition_tables = transition_tables
-        self.collation = collation
-        self.latest: tuple[int, Any] = 0, None
+    oid: int
+    argument_types: tuple[int, ...]
+    result_type: int
+    columns: tuple[ResultColumn, ...] = ()
+    relation: int = 0
+    transition_tables: tuple[str, ...] = ()
+    collation: int = 0
+    latest: tuple[int, Any] = 0, None
 
     @property
     def key(self) -> Hashable:

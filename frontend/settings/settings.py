@@ -74,8 +74,8 @@ class Definition:
     settable: bool = True
 
 
-def _invalid(definition: Definition, value: str, hint: str | None = None) -> SqlError:
-    return SqlError("22023", f'invalid value for parameter "{definition.name}": "{value}"', hint=hint)
+def _invalid(definition: Definition, value: str, hint: str | None = None, *, detail: str | None = None) -> SqlError:
+    return SqlError("22023", f'invalid value for parameter "{definition.name}": "{value}"', detail=detail, hint=hint)
 
 
 def parse_boolean(value: str) -> bool | None:
@@ -129,8 +129,6 @@ def _amount(value: str, definition: Definition) -> int:
     number, suffix = found[0], text[found.end() :].strip()
     units = _UNITS.get(definition.unit, {})
     if suffix and suffix not in units:
-        if not number:
-            raise _invalid(definition, value)
         sizes = '"B", "kB", "MB", "GB", and "TB"'
         valid = {"ms": '"us", "ms", "s", "min", "h", and "d"', "kB": sizes, "8kB": sizes}.get(definition.unit)
         raise _invalid(definition, value, f"Valid units for this parameter are {valid}." if valid else None)
@@ -348,13 +346,13 @@ def _date_style(value: str, definition: Definition, current: str = "ISO, MDY") -
         word = part.strip().lower()
         if word in _STYLES:
             if style and style != _STYLES[word]:
-                raise _conflicting_styles(value)
+                raise _invalid(definition, value, detail='Conflicting "datestyle" specifications.')
             style = _STYLES[word]
             if style == "German" and not order:
                 order = "DMY"
         elif word in _ORDERS:
             if order and order != _ORDERS[word] and style != "German":
-                raise _conflicting_styles(value)
+                raise _invalid(definition, value, detail='Conflicting "datestyle" specifications.')
             order = _ORDERS[word]
         elif not value.strip():
             break
@@ -362,21 +360,9 @@ def _date_style(value: str, definition: Definition, current: str = "ISO, MDY") -
             style = style or definition.default.partition(", ")[0]
             order = order or definition.default.partition(", ")[2]
         else:
-            raise SqlError(
-                "22023",
-                f'invalid value for parameter "DateStyle": "{value}"',
-                detail=f'Unrecognized key word: "{word}".',
-            )
+            raise _invalid(definition, value, detail=f'Unrecognized key word: "{word}".')
     style_before, _, order_before = current.partition(", ")
     return f"{style or style_before}, {order or order_before}"
-
-
-def _conflicting_styles(value: str) -> SqlError:
-    return SqlError(
-        "22023",
-        f'invalid value for parameter "DateStyle": "{value}"',
-        detail='Conflicting "datestyle" specifications.',
-    )
 
 
 def split_identifiers(text: str) -> list[str] | None:
@@ -398,21 +384,17 @@ def split_identifiers(text: str) -> list[str] | None:
 _IDENTIFIER = re.compile(r'\s*(?:(?P<quoted>"(?:[^"]|"")*")|(?P<plain>[^\s,"][^\s,]*))\s*(?P<more>,)?')
 
 
-def _search_path(value: str, definition: Definition) -> str:
+def _identifiers(value: str, definition: Definition) -> str:
     if split_identifiers(value) is None:
-        raise SqlError(
-            "22023", f'invalid value for parameter "search_path": "{value}"', detail="List syntax is invalid."
-        )
+        raise _invalid(definition, value, detail="List syntax is invalid.")
     return value
 
 
 def _relation_kinds(value: str, definition: Definition) -> str:
-    kinds = split_identifiers(value)
-    unknown = None if kinds is None else next((kind for kind in kinds if kind not in ("view", "foreign-table")), None)
-    if kinds is not None and unknown is None:
-        return value
-    detail = "List syntax is invalid." if kinds is None else f'Unrecognized key word: "{unknown}".'
-    raise SqlError("22023", f'invalid value for parameter "{definition.name}": "{value}"', detail=detail)
+    for kind in split_identifiers(_identifiers(value, definition)) or ():
+        if kind not in ("view", "foreign-table"):
+            raise _invalid(definition, value, detail=f'Unrecognized key word: "{kind}".')
+    return value
 
 
 @cache
@@ -440,9 +422,7 @@ def _time_zone(value: str, definition: Definition) -> str:
     except ValueError:
         raise _invalid(definition, value) from None
     if not offset <= 168 * 3600:  # also rejects NaN
-        error = _invalid(definition, value)
-        error.detail = "UTC timezone offset is out of range."
-        raise error
+        raise _invalid(definition, value, detail="UTC timezone offset is out of range.")
     seconds = round(offset)
     # PostgreSQL shows a numeric offset as a POSIX zone, which uses the opposite sign.
     whole, rest = divmod(seconds, 3600)
@@ -555,7 +535,7 @@ EFFECTIVE: tuple[Definition, ...] = (
         "With view, access to user-defined views fails, as pg_dump requires. There are no foreign tables."
     )),
     Definition("row_security", "on", _boolean, "When off, a statement that row security policies would affect fails."),
-    Definition("search_path", '"$user", public', _search_path, "Schemas searched for unqualified names."),
+    Definition("search_path", '"$user", public', _identifiers, "Schemas searched for unqualified names."),
     Definition(
         "session_replication_role", "origin", _choice,
         "With replica, foreign keys are not enforced, and only REPLICA and ALWAYS triggers fire.",
@@ -875,16 +855,11 @@ class Settings:
                 raise SqlError("42602", f'invalid configuration parameter name "{name}"', detail=detail, hint=hint)
             return value
         if not definition.settable:
-            facts = _postgresql_settings().get(name.lower())
-            if facts is not None and facts["context"] in ("user", "superuser", "backend", "superuser-backend"):
+            context = _postgresql_settings().get(name.lower(), {}).get("context", "")
+            if context in ("user", "superuser", "backend", "superuser-backend"):
                 raise SqlError("0A000", f'setting configuration parameter "{definition.name}" is not supported')
-            if facts is not None and facts["context"] == "postmaster":
-                raise SqlError(
-                    "55P02", f'parameter "{definition.name}" cannot be changed without restarting the server'
-                )
-            if facts is not None and facts["context"] == "sighup":
-                raise SqlError("55P02", f'parameter "{definition.name}" cannot be changed now')
-            raise SqlError("55P02", f'parameter "{definition.name}" cannot be changed')
+            when = {"postmaster": " without restarting the server", "sighup": " now"}.get(context, "")
+            raise SqlError("55P02", f'parameter "{definition.name}" cannot be changed{when}')
         if definition.parse is _date_style:
             return _date_style(value, definition, self.get(definition.name) or definition.default)
         if definition.name != name and definition.parse in (_boolean, _integer, _real, _choice):

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 from frontend.builtin import registry
@@ -366,7 +367,7 @@ def _grouped(
         function.line(f"{instrument}.record_hash_table({sets[0].groups}, {sets[0].newest})")
     source = ", ".join([f"{each.groups}.values()" for each in sets])
     if len(sets) > 1:
-        source = f"{module.bind(grouping.chain, 'chain')}({source})"
+        source = f"{module.bind(chain, 'chain')}({source})"
     with function.loop(row, source):
         consume(_group_scope(pipe, node, scope, calls, row, nullable))
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from time import perf_counter
 from typing import Any, cast
 
 from frontend.builtin import registry
@@ -393,7 +394,7 @@ class PlanCompiler:
         if not self.instrument:
             yield consume
             return
-        function, clock = pipe.function, self.module.bind(operators.perf_counter, "clock")
+        function, clock = pipe.function, self.module.bind(perf_counter, "clock")
         instrument, now = self.instrument_of(pipe, node), self.module.fresh("now")
         function.line(f"{instrument}.begin({clock}())")
 

@@ -20,6 +20,7 @@ from frontend.sql.compiler.expressions import with_types
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling
 from frontend.sql.executor.cte_rows import CteRows
+from frontend.sql.executor.values import flattened
 from frontend.sql.functions.record_columns import checked_record
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import ColumnarScan, OneTimeFilter, VirtualPath
@@ -197,12 +198,11 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
             consume(inner)
         return
     condition = module.bind(Condition, "Condition")
-    flattened = module.bind(operators.flattened, "flattened")
     conditions = []
     for item in node.path.conditions:
         values = pipe.expressions.tuple_of(item.values, scope)
         if item.array is not None:
-            values = f"{flattened}({pipe.code(item.array, scope)})"
+            values = f"{module.bind(flattened, 'flattened')}({pipe.code(item.array, scope)})"
         conditions.append(f"{condition}({item.position}, {item.operator!r}, {values}), ")
     wanted = frozenset(
         [place for column, place in zip(node.columns, node.positions, strict=True) if column.id in needed]
@@ -330,7 +330,7 @@ def produce_project_set(
             found[sets[0][0]] = Binding(row, True)
             source = sets[0][1]
         else:
-            zipped = module.bind(operators.zip_longest, "zip_longest")
+            zipped = module.bind(zip_longest, "zip_longest")
             source = f"{zipped}({', '.join([code for _, code in sets])})"
             found |= row_bindings(row, [identity for identity, _ in sets])
         with function.loop(row, source):

@@ -14,6 +14,7 @@ from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Derived, Needed, Pipeline
 from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_hints, spilling
 from frontend.sql.executor.numeric_cache import stored_numbers
+from frontend.sql.executor.values import flattened
 from frontend.sql.functions import key_conversions
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import has_hash
@@ -360,8 +361,7 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         items = pipe.expressions.tuple_of(path.many, scope)
     else:
         assert path.many_array is not None
-        flattened = module.bind(operators.flattened, "flattened")
-        items = f"{flattened}({pipe.code(path.many_array, scope)})"
+        items = f"{module.bind(flattened, 'flattened')}({pipe.code(path.many_array, scope)})"
     if path.convert is not None:
         items = _converted(pipe, key_conversions.equal_keys, path.convert, items)
     fitting = module.bind(key_ranges.distinct_lookup_values, "distinct_lookup_values")

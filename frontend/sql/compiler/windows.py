@@ -14,8 +14,9 @@ from typing import Any
 from frontend.builtin import registry
 from frontend.errors import unsupported
 from frontend.sql.compiler.aggregates import implementation_of
-from frontend.sql.compiler.codegen import Binding, Function, Scope
-from frontend.sql.compiler.ordering import row_key_code, sort_key_code
+from frontend.sql.compiler.codegen import Binding, Scope, row_bindings
+from frontend.sql.compiler.expressions import plain_function
+from frontend.sql.compiler.ordering import expressions_key_code, sort_key_code
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.executor import windows
 from frontend.sql.executor.sorting import SortOrder, spill_sorted
@@ -46,17 +47,14 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
     for _, call in calls:
         places = () if call.star else tuple([position(argument) for argument in call.arguments])
         condition = position(call.filter) if call.filter is not None else -1
-        plans.append(_call_plan(pipe, call, places, condition))
+        plans.append(_call_plan(call, places, condition))
     rows, layout = module.fresh("rows"), dict[int, tuple[int, bool]]()
     window_order = SortOrder(itemgetter(1))
     function.line(f"{rows} = []")
     ranged = node.frame.mode == "range" and node.frame.range_add is not None
 
     def gather(inner: Scope) -> None:
-        partition = "None"
-        if node.partition_by:
-            parts = [(pipe.value(item, inner), item.type) for item in node.partition_by]
-            partition = row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in parts])
+        partition = expressions_key_code(pipe, node.partition_by, inner) if node.partition_by else "None"
         order = "None"
         if ranged:  # The ORDER BY value is needed twice.
             inner = {**inner, ("case", 0): pipe.stored(node.order_by[0].expression, inner)}
@@ -82,7 +80,7 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
     if ranged and node.order_by[0].expression.type in _BOUNDED:
         subtract, add = backward, forward
     elif ranged:
-        subtract, add = _shift(pipe, frame.range_subtract), _shift(pipe, frame.range_add)
+        subtract, add = _shift(frame.range_subtract), _shift(frame.range_add)
     plan = WindowPlan(
         reverse=window_order.reverse,
         ordered=bool(node.order_by),
@@ -100,13 +98,10 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
     pair, row, results = module.fresh("q"), module.fresh("r"), module.fresh("w")
     with function.loop(pair, rows):
         function.line(f"{row}, {results} = {pair}")
-        found = {**scope, **pipe.unpack(row, layout)}
-        for place, (column, _) in enumerate(calls):
-            found[column.id] = Binding(f"{results}[{place}]", True, results, place)
-        consume(found)
+        consume(scope | pipe.unpack(row, layout) | row_bindings(results, [column.id for column, _ in calls]))
 
 
-def _call_plan(pipe: Pipeline, call: logical.WindowCall, places: tuple[int, ...], condition: int) -> WindowCallPlan:
+def _call_plan(call: logical.WindowCall, places: tuple[int, ...], condition: int) -> WindowCallPlan:
     if not call.aggregate:
         function = registry.WINDOWS.get(call.signature)
         if function is None:
@@ -120,20 +115,13 @@ def _call_plan(pipe: Pipeline, call: logical.WindowCall, places: tuple[int, ...]
     return WindowCallPlan(None, create, places, condition, implementation.skips_null, context=implementation.context)
 
 
-def _shift(pipe: Pipeline, expression: logical.Expression | None) -> Any:
+def _shift(expression: logical.Expression | None) -> Any:
     """Compile a frame's `range_add` or `range_subtract` into a function of (value, offset, context)."""
-    from frontend.sql.compiler.codegen import Module
-    from frontend.sql.compiler.expressions import Expressions
-
     assert expression is not None
-    module = Module(plain=True)
-    function = Function(module, "shift", ["a", "b", "context"], "plain")
-    code = Expressions(function, pipe.plans).code(
-        expression, {("case", 0): Binding("a", False), ("case", 1): Binding("b", False)}
-    )
+    function, expressions = plain_function("shift", ["a", "b", "context"])
+    code = expressions.code(expression, {("case", 0): Binding("a", False), ("case", 1): Binding("b", False)})
     assert not function.preamble  # Both operands are parameters.
-    function.finish(code)
-    return module.execute("frame")["shift"]
+    return function.compile("frame", code)
 
 
 _BOUNDED = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.TIME, oids.TIMETZ})

@@ -64,7 +64,7 @@ def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
         return values
     _require_dimensions(array, subscripts)
     if len(subscripts) > 1:
-        return _replaced_slices(array, subscripts, iter(_flat(source)), _count(source))
+        return _replaced_slices(array, subscripts, _flat(source))
     low, high = subscripts[0]
     low = 1 if low is OMITTED else low
     high = len(array) if high is OMITTED else high
@@ -134,7 +134,7 @@ def _taken(source: list[Any], low: int, high: int) -> list[Any]:
     return values[: high - low + 1]
 
 
-def _replaced_slices(array: list[Any], subscripts: Subscripts, values: Any, available: int) -> list[Any]:
+def _replaced_slices(array: list[Any], subscripts: Subscripts, source: list[Any]) -> list[Any]:
     spans = []
     level: Any = array
     total = 1
@@ -148,8 +148,7 @@ def _replaced_slices(array: list[Any], subscripts: Subscripts, values: Any, avai
         spans.append(range(low - 1, high))
         total *= high - low + 1
         level = level[0]
-    if available < total:
-        raise SqlError("2202E", "source array too small")
+    values = iter(_taken(source, 1, total))
 
     def replace(part: list[Any], depth: int) -> list[Any]:
         result = list(part)
@@ -164,7 +163,3 @@ def _flat(source: Any) -> list[Any]:
     if source and isinstance(source[0], list):
         return [element for item in source for element in _flat(item)]
     return list(source)
-
-
-def _count(source: Any) -> int:
-    return len(_flat(source))

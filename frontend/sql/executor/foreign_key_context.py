@@ -12,7 +12,7 @@ from frontend.types.pg_type import pg_type_rows
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import is_array
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Constraint, Schema, Table
+from storage.catalog.objects import Column, Constraint, Schema, Table
 from storage.catalog.type_oids import form_of, holds_labels
 
 
@@ -34,22 +34,17 @@ def action_context(
         text = f"DELETE FROM ONLY {name}"
     else:
         sources = {"n": "NULL", "d": "DEFAULT"}
-        parts = []
-        for place, number in enumerate(assigned, 1):
-            parts.append(f"{_quoted(child.columns[number - 1].name)} = {sources.get(action, f'${place}')}")
+        parts = [
+            f"{_quoted(child.columns[number - 1].name)} = {sources.get(action, f'${place}')}"
+            for place, number in enumerate(assigned, 1)
+        ]
         text = f"UPDATE ONLY {name} SET {', '.join(parts)}"
         if action == "c":
             parameters += len(assigned)
+    pairs = zip(constraint.columns, constraint.foreign_columns, strict=True)
     conditions = [
-        _condition(
-            f"${place}",
-            parent.columns[foreign - 1].type,
-            child.columns[number - 1].name,
-            child.columns[number - 1].type,
-        )
-        for place, (number, foreign) in enumerate(
-            zip(constraint.columns, constraint.foreign_columns, strict=True), parameters
-        )
+        _condition(f"${place}", parent.columns[foreign - 1].type, child.columns[number - 1])
+        for place, (number, foreign) in enumerate(pairs, parameters)
     ]
     return f'SQL statement "{text} WHERE {" AND ".join(conditions)}"'
 
@@ -59,10 +54,10 @@ def _quoted(name: str) -> str:
     return f'"{escaped}"'
 
 
-def _condition(parameter: str, parent_type: int, column: str, child_type: int) -> str:
-    operator = _equality(parent_type, child_type)
+def _condition(parameter: str, parent_type: int, column: Column) -> str:
+    operator = _equality(parent_type, column.type)
     left = parameter + ("" if operator.left == parent_type else _cast_to(operator.left))
-    right = _quoted(column) + ("" if operator.right == child_type else _cast_to(operator.right))
+    right = _quoted(column.name) + ("" if operator.right == column.type else _cast_to(operator.right))
     return f"{left} OPERATOR(pg_catalog.=) {right}"
 
 

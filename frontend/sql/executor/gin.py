@@ -148,15 +148,12 @@ def _keys(texts: list[Any]) -> Items:
     return {b"k" + _text(text) for text in flatten(texts) if text is not None}
 
 
-_JSONB = OperatorClass(
-    _document_items,
-    {
-        "@>": lambda text: _all(_document_items(text)),
-        "?": lambda key: [{b"k" + _text(key)}],
-        "?|": lambda texts: [_keys(texts)],
-        "?&": lambda texts: _all(_keys(texts)),
-    },
-)
+_KEY_TESTS: dict[str, Callable[[Any], Groups]] = {
+    "?": lambda key: [{b"k" + _text(key)}],
+    "?|": lambda texts: [_keys(texts)],
+    "?&": lambda texts: _all(_keys(texts)),
+}
+_JSONB = OperatorClass(_document_items, {"@>": lambda text: _all(_document_items(text)), **_KEY_TESTS})
 _JSONB_PATHS = OperatorClass(_path_items, {"@>": lambda text: _all(_path_items(text))})
 
 
@@ -173,13 +170,7 @@ def _names_and_members(value: str) -> Items:
 
 
 _HSTORE = OperatorClass(
-    _names_and_members,
-    {
-        "@>": lambda value: _all({_member(*pair) for pair in members(value).items()}),
-        "?": lambda name: [{b"k" + _text(name)}],
-        "?|": lambda names: [_keys(names)],
-        "?&": lambda names: _all(_keys(names)),
-    },
+    _names_and_members, {"@>": lambda value: _all({_member(*pair) for pair in members(value).items()}), **_KEY_TESTS}
 )
 
 
@@ -190,17 +181,13 @@ def _groups(groups: set[str]) -> Items:
     return {_text(group) for group in groups}
 
 
-def _similar(text: str) -> Groups:
-    return [_groups(trigrams(text))]
-
-
 _TRIGRAMS = OperatorClass(
     lambda text: _groups(trigrams(text)),
     {
         "~~": lambda pattern: _all(_groups(pattern_trigrams(pattern))),
         "~~*": lambda pattern: _all(_groups(pattern_trigrams(pattern))),
         "=": lambda text: _all(_groups(trigrams(text))),
-        "%": _similar,
+        "%": lambda text: [_groups(trigrams(text))],
     },
 )
 

@@ -24,10 +24,6 @@ from frontend.sql.executor.temporary_files import Place, TemporaryFile
 if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
 
-__all__ = [
-    "AggregateInput", "chain", "finish_gathered", "finish_hypothetical", "finish_ordered_set", "spill_groups",
-    "spill_states",
-]  # fmt: skip
 
 EMPTY: list[Any] = []
 _FIRST = itemgetter(0)

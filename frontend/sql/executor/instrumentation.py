@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from msgspec import Struct
+
 from frontend.sql.executor.sorting import SortedRuns
 from frontend.sql.executor.spilling import SpilledBuckets, SpilledSet, SpilledTable
 from frontend.sql.executor.state import ELEMENT_BYTES, size_of
@@ -21,7 +23,7 @@ class Memory(NamedTuple):
     method: str = ""
 
 
-class Instrument:
+class Instrument(Struct, eq=False):
     """Execution statistics of one plan node.
 
     Attributes:
@@ -34,23 +36,15 @@ class Instrument:
         memory: Space used; None if the node stores no rows.
     """
 
-    __slots__ = (
-        "_is_first",
-        "_last",
-        "began",
-        "loops",
-        "memory",
-        "removed",
-        "rows",
-        "startup_seconds",
-        "total_seconds",
-    )
-
-    def __init__(self) -> None:
-        self.rows = self.loops = self.removed = 0
-        self.began = self.startup_seconds = self.total_seconds = self._last = 0.0
-        self.memory: Memory | None = None
-        self._is_first = False
+    rows: int = 0
+    loops: int = 0
+    removed: int = 0
+    began: float = 0.0
+    startup_seconds: float = 0.0
+    total_seconds: float = 0.0
+    memory: Memory | None = None
+    _last: float = 0.0
+    _is_first: bool = False
 
     def begin(self, now: float) -> None:
         """Record the start of a loop, that is, of one run of the node."""

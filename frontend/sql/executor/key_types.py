@@ -8,7 +8,7 @@ can lose information (timestamp to date), the result must convert back to the or
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.types import oids
@@ -146,10 +146,5 @@ def _function(path: CastPath) -> Convert:
     implementation = path.implementation
     call = implementation.call
     if implementation.typed:
-        types = {"argument_types": (path.source,), "result_type": path.target}
-        if implementation.context:
-            return lambda value, context: call(context, value, **types)
-        return lambda value, context: call(value, **types)
-    if implementation.context:
-        return lambda value, context: call(context, value)
-    return lambda value, context: call(value)
+        call = partial(call, argument_types=(path.source,), result_type=path.target)
+    return (lambda value, context: call(context, value)) if implementation.context else lambda value, _: call(value)

@@ -7,6 +7,7 @@ distinct values, and the planner knows which columns are like that (`logical.Sca
 from __future__ import annotations
 
 from decimal import Decimal
+from functools import lru_cache
 
 VALUES_MAX = 500
 """Maximum number of cached values per column. Further values are parsed every time."""
@@ -25,14 +26,7 @@ class StoredNumbers(dict[str | None, Decimal | None]):
         return value
 
 
-_known: dict[tuple[int, int], StoredNumbers] = {}
-
-
+@lru_cache(COLUMNS_MAX)
 def stored_numbers(storage: int, attribute: int) -> StoredNumbers:
     """Return the Decimal cache of a table's column."""
-    numbers = _known.get((storage, attribute))
-    if numbers is None:
-        if len(_known) >= COLUMNS_MAX:
-            _known.clear()
-        numbers = _known[storage, attribute] = StoredNumbers({None: None})
-    return numbers
+    return StoredNumbers({None: None})

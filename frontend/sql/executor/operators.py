@@ -8,19 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import zip_longest
-from time import perf_counter
 from typing import Any
 
 from frontend.errors import SqlError
-from frontend.sql.executor.values import flattened
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.visibility import Reader
-
-__all__ = [
-    "NULL_HIGH", "NULL_LOW", "Descending", "Stop", "flattened", "perf_counter", "quantified_rows",
-    "remember", "remember_keyed", "row_count", "row_key_maker", "row_version", "run_to_end", "single",
-    "spread_rows", "zip_function_rows", "zip_longest",
-]  # fmt: skip
 
 MEMO_ENTRIES_MAX = 10_000
 
@@ -129,16 +121,13 @@ def zip_function_rows(
     Args:
         widths: Number of columns of each function; 0 for a function that returns scalars.
     """
-    missing = object()
-    for number, parts in enumerate(zip_longest(*sources, fillvalue=missing), 1):
+    for number, parts in enumerate(zip_longest(*sources), 1):
         row: list[Any] = []
         for part, width in zip(parts, widths, strict=True):
             if width == 0:
-                row.append(None if part is missing else part)
-            elif part is missing or part is None:
-                row.extend([None] * width)
+                row.append(part)
             else:
-                row.extend(part)
+                row.extend([None] * width if part is None else part)
         if ordinality:
             row.append(number)
         yield tuple(row)
