@@ -398,7 +398,7 @@ class StatementBinding:
         if isinstance(relation, logical.ViewTarget):
             relation = relation.view
         privileges = RequiredPrivileges(
-            relation, self.acting_role, privilege_codes, self.view_depth + level.depth, written_through
+            relation, self.acting_role, set(privilege_codes), self.view_depth + level.depth, written_through
         )
         self._privileges.append(privileges)
         return privileges

@@ -617,8 +617,10 @@ class Expressions:
 
     def _min_max(self, expression: logical.MinMax, scope: Scope) -> Binding:
         items = ", ".join([self.code(argument, scope) for argument in expression.arguments])
-        chosen = values.greatest if expression.greatest else values.least
-        name = self.module.bind(partial(chosen, order_key(expression.type, expression.collator)), "extreme")
+        chosen = max if expression.greatest else min
+        name = self.module.bind(
+            partial(values.extreme, chosen, order_key(expression.type, expression.collator)), "extreme"
+        )
         return Binding(f"{name}(({items},))", True)
 
     # ── lists ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -722,8 +724,10 @@ class Expressions:
             )
         left, right = self.module.fresh("a"), self.module.fresh("b")
         comparison = self._compare(expression.comparison, scope, Binding(left, True), Binding(right, True))
-        name = self.module.bind(values.quantified_all if expression.all else values.quantified_any, "quantified")
-        return Binding(f"{name}({operand_code}, {array.code}, lambda {left}, {right}: {comparison})", True)
+        name = self.module.bind(values.quantified, "quantified")
+        return Binding(
+            f"{name}({expression.all}, {operand_code}, {array.code}, lambda {left}, {right}: {comparison})", True
+        )
 
     def _is_fixed(self, expression: logical.Expression) -> bool:
         may_change = self.function.kind == "plain" or (self.plans.changes_settings and not _is_immutable(expression))

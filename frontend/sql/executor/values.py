@@ -36,16 +36,9 @@ def row_not_null(row: Any) -> bool:
     return row is not None and not any(field is None for field in row)
 
 
-def greatest(key: Key, items: Sequence[Any]) -> Any:
-    """Evaluate GREATEST, ignoring NULLs."""
-    present = [item for item in items if item is not None]
-    return max(present, key=key) if present else None
-
-
-def least(key: Key, items: Sequence[Any]) -> Any:
-    """Evaluate LEAST, ignoring NULLs."""
-    present = [item for item in items if item is not None]
-    return min(present, key=key) if present else None
+def extreme(choose: Callable[..., Any], key: Key, items: Sequence[Any]) -> Any:
+    """Evaluate GREATEST (`choose` is `max`) or LEAST (`min`), ignoring NULLs."""
+    return choose([item for item in items if item is not None], key=key, default=None)
 
 
 def membership(key: Key, items: Iterable[Any] | None) -> tuple[frozenset[Any], bool] | None:
@@ -102,30 +95,17 @@ def flattened(array: list[Any] | None) -> list[Any] | None:
     return [element for part in array for element in flattened(part) or ()]
 
 
-def quantified_any(operand: Any, array: list[Any] | None, compare: Callable[[Any, Any], Any]) -> bool | None:
-    """Evaluate `operand OP ANY (array)` with three-valued logic."""
+def quantified(every: bool, operand: Any, array: list[Any] | None, compare: Callable[[Any, Any], Any]) -> bool | None:
+    """Evaluate `operand OP ALL (array)` if `every` is True, otherwise ANY, with three-valued logic."""
     if array is None:
         return None
-    unknown = False
+    unknown, decisive = False, not every
     for element in flattened(array) or ():
         outcome = compare(operand, element)
-        if outcome is True:
-            return True
+        if outcome is decisive:
+            return not every
         unknown = unknown or outcome is None
-    return None if unknown else False
-
-
-def quantified_all(operand: Any, array: list[Any] | None, compare: Callable[[Any, Any], Any]) -> bool | None:
-    """Evaluate `operand OP ALL (array)` with three-valued logic."""
-    if array is None:
-        return None
-    unknown = False
-    for element in flattened(array) or ():
-        outcome = compare(operand, element)
-        if outcome is False:
-            return False
-        unknown = unknown or outcome is None
-    return None if unknown else True
+    return None if unknown else every
 
 
 def _shape(array: Any) -> tuple[int, ...]:
@@ -141,15 +121,9 @@ def joined_arrays(arrays: list[Any]) -> list[Any]:
         SqlError: 2202E if the subarrays have different dimensions.
     """
     present = [array for array in arrays if array is not None and array]
-    if len(present) < len(arrays) and present:
-        raise _mismatch()
-    if len({_shape(array) for array in present}) > 1:
-        raise _mismatch()
+    if 0 < len(present) < len(arrays) or len({_shape(array) for array in present}) > 1:
+        raise SqlError("2202E", "multidimensional arrays must have array expressions with matching dimensions")
     return present
-
-
-def _mismatch() -> SqlError:
-    return SqlError("2202E", "multidimensional arrays must have array expressions with matching dimensions")
 
 
 NAME_BYTES = 64

@@ -13,6 +13,7 @@ Frames with EXCLUDE are recomputed for each row. Other frames that are the same 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -60,18 +61,12 @@ def compute(plan: WindowPlan, state: ExecutionState, rows: list[Any], start_offs
     if plan.ordered:
         rows = yield from sort_rows(rows, SortOrder(_ORDER, plan.reverse))
     if is_spilled:
-
-        def values_of(partition: list[Any]) -> Yields:
-            return _partition(plan, context, partition, start_offset, end_offset)
+        values_of = partial(_partition, plan, context, start_offset=start_offset, end_offset=end_offset)
 
         return (yield from compute_on_disk(plan, state, rows, values_of))
-    groups: dict[Any, list[Any]] = {}
+    groups: dict[Any, list[Any]] = defaultdict(list)
     for count, row in enumerate(rows):
-        group = groups.get(row[0])
-        if group is None:
-            groups[row[0]] = [row]
-        else:
-            group.append(row)
+        groups[row[0]].append(row)
         if not count % ROWS_PER_YIELD:
             yield EMPTY
     result: list[tuple[Any, ...]] = []
@@ -98,45 +93,30 @@ def _partition(plan: WindowPlan, context: Context, rows: list[Any], start_offset
     size = len(rows)
     peer_start, peer_end = _peers(plan, rows)
     yield EMPTY
-    frame_start, frame_end = _frames(plan, context, rows, peer_start, peer_end, start_offset, end_offset)
+    frame_start = _bounds(plan, context, rows, start_offset, peer_start, True)
+    ends = _bounds(plan, context, rows, end_offset, peer_end, False)
+    frame_end = [stop if stop > begin else begin for begin, stop in zip(frame_start, ends, strict=True)]
     yield EMPTY
     columns: list[Sequence[Any]] = []
     for call in plan.calls:
         arguments = [[row[3][position] for row in rows] for position in call.arguments]
-        if call.function is not None:
-            if plan.frame.exclusion != "none" and _uses_frame(call.function):
-                columns.append(
-                    _excluding_values(plan, call.function, arguments, peer_start, peer_end, frame_start, frame_end)
-                )
-            else:
-                columns.append(
-                    call.function(WindowPartition(size, arguments, peer_start, peer_end, frame_start, frame_end))
-                )
-            yield EMPTY
+        partition = WindowPartition(size, arguments, peer_start, peer_end, frame_start, frame_end)
+        if call.function is None:
+            columns.append((yield from _aggregate(plan, call, _kept(call, rows, arguments), partition)))
             continue
-        keep = _kept(call, rows, arguments)
-        values = yield from _aggregate(plan, call, keep, arguments, size, peer_start, peer_end, frame_start, frame_end)
-        columns.append(values)
+        if plan.frame.exclusion != "none" and call.function.__name__ in ("first_value", "last_value", "nth_value"):
+            columns.append(_excluding_values(plan, call.function, partition))
+        else:
+            columns.append(call.function(partition))
+        yield EMPTY
     return columns
 
 
-def _uses_frame(function: WindowFunction) -> bool:
-    return function.__name__ in ("first_value", "last_value", "nth_value")
-
-
-def _excluding_values(
-    plan: WindowPlan,
-    function: WindowFunction,
-    arguments: list[list[Any]],
-    peer_start: Sequence[int],
-    peer_end: Sequence[int],
-    frame_start: Sequence[int],
-    frame_end: Sequence[int],
-) -> list[Any]:
+def _excluding_values(plan: WindowPlan, function: WindowFunction, partition: WindowPartition) -> list[Any]:
     """Compute first_value, last_value or nth_value with EXCLUDE, treating each frame as a partition."""
     values: list[Any] = []
-    for row in range(len(peer_start)):
-        chosen = _included(plan.frame.exclusion, row, peer_start, peer_end, frame_start[row], frame_end[row])
+    for row in range(partition.size):
+        chosen = _included(plan.frame.exclusion, row, partition)
         size = len(chosen)
         if not size:
             values.append(None)
@@ -144,7 +124,7 @@ def _excluding_values(
         # Only the value argument comes from the frame's rows; the other arguments come from the current row.
         picked = [
             [column[at] for at in chosen] if place == 0 else [column[row]] * size
-            for place, column in enumerate(arguments)
+            for place, column in enumerate(partition.arguments)
         ]
         inner = WindowPartition(size, picked, range(size), range(1, size + 1), [0] * size, [size] * size)
         values.append(function(inner)[0])
@@ -165,74 +145,28 @@ def _peers(plan: WindowPlan, rows: list[Any]) -> tuple[Sequence[int], Sequence[i
     return starts, ends
 
 
-def _frames(
-    plan: WindowPlan,
-    context: Context,
-    rows: list[Any],
-    peer_start: Sequence[int],
-    peer_end: Sequence[int],
-    start: Any,
-    end: Any,
-) -> tuple[Sequence[int], Sequence[int]]:
-    size, frame = len(rows), plan.frame
-    if frame.mode == "rows":
-        starts = _row_bounds(frame.start, start, size, 0)
-        ends = _row_bounds(frame.end, end, size, 1)
-    elif frame.mode == "groups":
-        starts, ends = _group_bounds(frame, peer_start, peer_end, start, end)
-    else:
-        starts = _range_bounds(plan, context, rows, frame.start, start, peer_start, True)
-        ends = _range_bounds(plan, context, rows, frame.end, end, peer_end, False)
-    ends = [stop if stop > begin else begin for begin, stop in zip(starts, ends, strict=True)]
-    return starts, ends
-
-
-def _row_bounds(kind: str, offset: Any, size: int, extra: int) -> list[int]:
-    """Return each row's frame bound in ROWS mode. `extra` is 0 for the start and 1 for the exclusive end."""
-    if kind == "unbounded_preceding":
-        return [0] * size
-    if kind == "unbounded_following":
-        return [size] * size
-    shift = extra + (0 if kind == "current" else -offset if kind == "preceding" else offset)
-    return [min(max(place + shift, 0), size) for place in range(size)]
-
-
-def _group_bounds(
-    frame: FrameSpecification, peer_start: Sequence[int], peer_end: Sequence[int], start: Any, end: Any
-) -> tuple[list[int], list[int]]:
-    size = len(peer_start)
-    firsts = sorted(set(peer_start))
-    lasts = [peer_end[first] for first in firsts]
-    number: list[int] = []
-    for place, first in enumerate(firsts):
-        number.extend([place] * (lasts[place] - first))
-    count = len(firsts)
-
-    def bound(kind: str, offset: Any, edges: list[int], low: int, high: int) -> list[int]:
-        if kind == "unbounded_preceding":
-            return [0] * size
-        if kind == "unbounded_following":
-            return [size] * size
-        shift = 0 if kind == "current" else -offset if kind == "preceding" else offset
-        result = []
-        for group in number:
-            wanted = group + shift
-            result.append(low if wanted < 0 else high if wanted >= count else edges[wanted])
-        return result
-
-    return bound(frame.start, start, firsts, 0, size), bound(frame.end, end, lasts, 0, size)
+def _bounds(
+    plan: WindowPlan, context: Context, rows: list[Any], offset: Any, edges: Sequence[int], is_start: bool
+) -> Sequence[int]:
+    """Return the start, or the exclusive end, of each row's frame. `edges` has the same for its peer group."""
+    size, kind = len(rows), plan.frame.start if is_start else plan.frame.end
+    if kind.startswith("unbounded"):
+        return [0 if kind == "unbounded_preceding" else size] * size
+    if plan.frame.mode == "range":
+        return edges if kind == "current" else _range_bounds(plan, context, rows, kind, offset, edges, is_start)
+    shift = 0 if kind == "current" else -offset if kind == "preceding" else offset
+    if plan.frame.mode == "rows":
+        shift += not is_start
+        return [min(max(place + shift, 0), size) for place in range(size)]
+    groups = sorted(set(edges))
+    moved = {edge: 0 if at < 0 else size if at >= len(groups) else groups[at] for at, edge in enumerate(groups, shift)}
+    return [moved[edge] for edge in edges]
 
 
 def _range_bounds(
     plan: WindowPlan, context: Context, rows: list[Any], kind: str, offset: Any, edges: Sequence[int], is_start: bool
 ) -> list[int]:
     size = len(rows)
-    if kind == "unbounded_preceding":
-        return [0] * size
-    if kind == "unbounded_following":
-        return [size] * size
-    if kind == "current":
-        return list(edges)
     assert plan.add is not None
     assert plan.subtract is not None
     order = plan.order_key or (lambda value: value)
@@ -262,13 +196,8 @@ def _range_bounds(
             continue
         if moved != moved and value == value:  # Infinity minus infinity: treat the bound as unlimited.
             moved = type(value)("inf" if is_start == descending else "-inf")
-        wanted = order(moved)
-        if not descending:
-            found = bisect_left(keys, wanted) if is_start else bisect_right(keys, wanted)
-            result.append(first + found)
-        else:
-            found = bisect_right(keys, wanted) if is_start else bisect_left(keys, wanted)
-            result.append(last - found)
+        found = (bisect_right if is_start == descending else bisect_left)(keys, order(moved))
+        result.append(last - found if descending else first + found)
     return result
 
 
@@ -286,18 +215,12 @@ def _kept(call: WindowCallPlan, rows: list[Any], arguments: list[list[Any]]) -> 
     return keep
 
 
-def _included(
-    exclusion: str, row: int, peer_start: Sequence[int], peer_end: Sequence[int], start: int, end: int
-) -> list[int]:
-    if exclusion == "current":
-        return [place for place in range(start, end) if place != row]
-    if exclusion == "group":
-        low, high = peer_start[row], peer_end[row]
-        return [place for place in range(start, end) if not low <= place < high]
-    if exclusion == "ties":
-        low, high = peer_start[row], peer_end[row]
-        return [place for place in range(start, end) if place == row or not low <= place < high]
-    return list(range(start, end))
+def _included(exclusion: str, row: int, partition: WindowPartition) -> list[int]:
+    """Return the rows of a row's frame that remain after EXCLUDE CURRENT ROW, GROUP or TIES."""
+    low, high = (row, row + 1) if exclusion == "current" else (partition.peer_start[row], partition.peer_end[row])
+    kept = row if exclusion == "ties" else -1
+    frame = range(partition.frame_start[row], partition.frame_end[row])
+    return [place for place in frame if not low <= place < high or place == kept]
 
 
 OVERLAP_ROWS_MIN = 6  # Fewer rows are faster to add again.
@@ -341,18 +264,8 @@ class _Overlaps:
         return accumulator
 
 
-def _aggregate(
-    plan: WindowPlan,
-    call: WindowCallPlan,
-    keep: list[bool] | None,
-    arguments: list[list[Any]],
-    size: int,
-    peer_start: Sequence[int],
-    peer_end: Sequence[int],
-    frame_start: Sequence[int],
-    frame_end: Sequence[int],
-) -> Yields:
-    create = call.create
+def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, partition: WindowPartition) -> Yields:
+    create, size, arguments = call.create, partition.size, partition.arguments
     assert create is not None
     taken: list[tuple[Any, ...]] = list(zip(*arguments, strict=True)) if arguments else [()] * size
     exclusion = plan.frame.exclusion
@@ -361,7 +274,7 @@ def _aggregate(
     if exclusion != "none":
         for row in range(size):
             accumulator = create()
-            chosen = _included(exclusion, row, peer_start, peer_end, frame_start[row], frame_end[row])
+            chosen = _included(exclusion, row, partition)
             for place in chosen:
                 if keep is None or keep[place]:
                     accumulator.add(*taken[place])
@@ -378,8 +291,7 @@ def _aggregate(
     low = high = 0
     current: Any = None
     known = False
-    for row in range(size):
-        start, end = frame_start[row], frame_end[row]
+    for start, end in zip(partition.frame_start, partition.frame_end, strict=True):
         if known and start == low and end == high:
             values.append(current)
             continue

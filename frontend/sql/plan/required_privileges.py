@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Set
 from typing import TYPE_CHECKING, Literal
 
+from msgspec import Struct
+
 from frontend.access.privileges import (
     Principal,
     denied,
@@ -43,7 +45,7 @@ WHOLE_RELATION = 0
 """Pseudo attribute number for system columns, which need a privilege on the whole relation."""
 
 
-class RequiredPrivileges:
+class RequiredPrivileges(Struct, eq=False):
     """The privileges needed for one occurrence of a relation in a statement.
 
     Attributes:
@@ -57,26 +59,14 @@ class RequiredPrivileges:
             same privileges on the base relation as the statement needs on the view.
     """
 
-    __slots__ = (
-        "acting_role", "depth", "inserted", "privilege_codes", "relation", "selected", "updated", "written_through",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        relation: Table | View | Sequence | VirtualRelation,
-        acting_role: int | None,
-        privilege_codes: str,
-        depth: int,
-        written_through: RequiredPrivileges | None = None,
-    ) -> None:
-        self.relation = relation
-        self.acting_role = acting_role
-        self.privilege_codes = set(privilege_codes)
-        self.depth = depth
-        self.written_through = written_through
-        self.selected: set[int] = set()
-        self.inserted: set[int] = set()
-        self.updated: set[int] = set()
+    relation: Table | View | Sequence | VirtualRelation
+    acting_role: int | None
+    privilege_codes: set[str]
+    depth: int
+    written_through: RequiredPrivileges | None = None
+    selected: set[int] = set()
+    inserted: set[int] = set()
+    updated: set[int] = set()
 
     def select(self, attribute: int) -> None:
         """Record that the statement reads a column. An `attribute` of 0 or less is a system column."""

@@ -188,6 +188,16 @@ def produced_columns(plan: logical.Plan) -> frozenset[int]:
     return frozenset([column.id for column in plan.columns])
 
 
+def defined_columns(node: object) -> frozenset[int]:
+    """Return the ids of the output columns of all plan nodes in a tree."""
+    return frozenset([column.id for item in walk(node) if isinstance(item, logical.Plan) for column in item.columns])
+
+
+def computed_columns(node: logical.Project | logical.ProjectSet) -> dict[int, logical.Expression]:
+    """Return the expression of each column of a projection, by column id."""
+    return {column.id: expression for column, expression in zip(node.columns, node.expressions, strict=True)}
+
+
 def references(node: object) -> frozenset[int]:
     """Return the ids of all columns that a tree references, including those in access paths."""
     if isinstance(node, logical.ColumnRef):

@@ -12,7 +12,7 @@ list, then one range. Conditions that the path satisfies exactly are not recheck
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -182,16 +182,8 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
         columns = tuple([part_column(part.type, key) for part, key in zip(bound[0], index.key, strict=True)])
         if not inverted and not all(is_indexable(column.type) for column in columns):
             continue
-        found.append(
-            KeyShape(
-                index,
-                expressions,
-                columns,
-                index.exclusive,
-                not index.nulls_not_distinct,
-                tuple([part for part in predicate if part is not None]),
-            )
-        )
+        conditions = tuple(filter(None, predicate))
+        found.append(KeyShape(index, expressions, columns, index.exclusive, not index.nulls_not_distinct, conditions))
     return [*map(_over_keys, found)]
 
 
@@ -246,36 +238,28 @@ def _bind_parts(
     table: Table, index: Index, catalog: Catalog
 ) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
     keys: list[logical.Expression] = []
-    bind = _expression_binder(table, catalog)
     try:
         for part in index.key:
             if part.number:
                 column = table.columns[part.number - 1]
                 keys.append(logical.ColumnRef(type=column.type, typmod=column.typmod, id=part.number))
             else:
-                keys.append(bind(str(part.expression), "index expression"))
-        predicate = [] if index.predicate is None else conjuncts(bind(index.predicate, "index predicate"))
+                keys.append(_bound(table, catalog, str(part.expression), "index expression"))
+        predicate = (
+            [] if index.predicate is None else conjuncts(_bound(table, catalog, index.predicate, "index predicate"))
+        )
     except SqlError:
         return None  # the planner skips an index that it cannot bind; writers are responsible for maintaining it
     return tuple(keys), tuple(predicate)
 
 
-def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], logical.Expression]:
-    def bind(text: str, kind: Any) -> logical.Expression:
-        from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
+def _bound(table: Table, catalog: Catalog, text: str, kind: Any) -> logical.Expression:
+    from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 
-        bound = bind_expression(
-            stored_expression(catalog, text),
-            catalog,
-            STORED_PATH,
-            plain_context(catalog),
-            kind,
-            table=table,
-        )
-        # Normalize COLLATE and NOT as `rewrite` does for statement conditions.
-        return walk.rewrite(walk.without_collate(bound.expression), push_down_not)
-
-    return bind
+    node = stored_expression(catalog, text)
+    bound = bind_expression(node, catalog, STORED_PATH, plain_context(catalog), kind, table=table)
+    # Normalize COLLATE and NOT as `rewrite` does for statement conditions.
+    return walk.rewrite(walk.without_collate(bound.expression), push_down_not)
 
 
 # ── matching ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -442,24 +426,19 @@ def candidates(
 ) -> list[Candidate]:
     """Return all useful access paths for these conditions, excluding the full table scan."""
     own = walk.produced_columns(scan)
-    found = []
+    found: list[Candidate | None] = []
     for shape in shares.shapes(scan):
-        if not implies_index_predicate(shape, conditions, own, shares):
-            continue
-        candidate = _match_index(shape, conditions, own, table_rows, shares)
-        if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
-            found.append(candidate)
+        if implies_index_predicate(shape, conditions, own, shares):
+            candidate = _match_index(shape, conditions, own, table_rows, shares)
+            if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
+                found.append(candidate)
     for shape in shares.shapes(scan, inverted=True):
         if implies_index_predicate(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
-            candidate = _search(shape, conditions, own, table_rows)
-            if candidate is not None:
-                found.append(candidate)
+            found.append(_search(shape, conditions, own, table_rows))
     for condition in conditions:
         if _is_or(condition) and ENABLED.or_scans:
-            candidate = _either(scan, condition, conditions, table_rows, shares)
-            if candidate is not None:
-                found.append(candidate)
-    return found
+            found.append(_either(scan, condition, conditions, table_rows, shares))
+    return [*filter(None, found)]
 
 
 def implies_index_predicate(
@@ -617,19 +596,14 @@ def _match_index(
             break
         matches = [match for condition in conditions if (match := _match(condition, key, own)) is not None]
         equal = next((match for match in matches if match.kind == "="), None)
+        if equal is None and shape.columns[position].nullable:
+            equal = next((match for match in matches if match.kind == "null"), None)
+            only_values = only_values and equal is None
         if equal is not None:
             equals.append(equal.value)
             answered.append(equal.condition)
             used.append(equal.condition)
             share *= shares.equal(key, equal.value)
-            continue
-        null = next((match for match in matches if match.kind == "null"), None)
-        if null is not None and shape.columns[position].nullable:
-            equals.append(None)
-            answered.append(null.condition)
-            used.append(null.condition)
-            share *= shares.equal(key, None)
-            only_values = False
             continue
         many = next((match for match in matches if match.kind in ("in", "any")), None)
         if many is not None and ENABLED.list_scans:
@@ -863,11 +837,7 @@ def ordered_path(
         place = 0
         matched = True
         for key in keys:
-            while (
-                place < fixed
-                and place < len(shape.expressions)
-                and stripped(key.expression) != shape.expressions[place]
-            ):
+            while place < fixed and stripped(key.expression) != shape.expressions[place]:
                 place += 1
             if place >= len(shape.expressions) or stripped(key.expression) != shape.expressions[place]:
                 # A complete primary key is unique, so further sort keys have no effect.

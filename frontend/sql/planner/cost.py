@@ -21,6 +21,7 @@ from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.executor.values import flattened
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.physical import (
     AccessPath,
     ColumnarScan,
@@ -460,11 +461,9 @@ class Estimates(SelectivityEstimator):
     def rows(self, node: logical.Plan) -> float:
         """Estimate the number of rows that a physical or logical plan produces."""
         known = self._rows.get(id(node))
-        if known is not None:
-            return known[0]
-        found = self._find_rows(node)
-        self._rows[id(node)] = found, node
-        return found
+        if known is None:
+            known = self._rows[id(node)] = self._find_rows(node), node
+        return known[0]
 
     def _find_rows(self, node: logical.Plan) -> float:
         if isinstance(node, logical.Scan):
@@ -676,11 +675,7 @@ def _bound(part: logical.Expression) -> tuple[logical.Expression, int, logical.E
         key, value, is_upper = second, first, not is_upper
     else:
         return None
-    try:
-        hash(key)
-    except TypeError:  # the key contains an unhashable constant
-        return None
-    return key, int(is_upper), value
+    return (key, int(is_upper), value) if has_hash(key) else None
 
 
 def fixed_columns(condition: logical.Expression | None) -> list[logical.ColumnRef]:

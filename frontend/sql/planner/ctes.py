@@ -24,8 +24,7 @@ def can_be_copied(cte: logical.CteDefinition) -> bool:
 
 def renumbered(plan: logical.Plan) -> logical.Plan:
     """Copy a plan that contains no WITH, giving new ids to all columns that it produces."""
-    made = {column.id for item in walk.walk(plan) if isinstance(item, logical.Plan) for column in item.columns}
-    ids = {old: next(_new_ids) for old in sorted(made)}
+    ids = {old: next(_new_ids) for old in sorted(walk.defined_columns(plan))}
 
     def visit(item: Any) -> Any:
         if isinstance(item, logical.ColumnRef):

@@ -94,7 +94,7 @@ def _evaluated_by(plan: logical.Plan) -> Iterator[logical.Expression]:
 def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
     inside = list(walk.walk(barrier))
     own = {_origin(item) for item in inside if isinstance(item, logical.Expression)}
-    hidden = _provided(barrier.input)
+    hidden = walk.defined_columns(barrier.input)
     filters = [item for item in walk.plans_in(barrier) if isinstance(item, logical.Filter)]
     guards = [part for item in filters for part in walk.conjuncts(item.condition)]
     answered = [part for node in walk.walk(planned) if isinstance(node, AccessPath) for part in node.conditions]
@@ -107,13 +107,9 @@ def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
             _require(not (leaks and walk.free_columns(item) & hidden), "a condition has passed a security barrier")
 
 
-def _provided(node: object) -> set[int]:
-    return {column.id for item in walk.walk(node) if isinstance(item, logical.Plan) for column in item.columns}
-
-
 def _place(guard: logical.Expression, order: list[logical.Expression]) -> int:
     """Return the index of a barrier condition in `order`, or 0 if it is no longer recognizable."""
-    inner = _provided(guard)  # a subquery changes its form, but keeps its column ids
+    inner = walk.defined_columns(guard)  # a subquery changes its form, but keeps its column ids
     for place, expression in enumerate(order):
         if expression == guard or (inner and walk.free_columns(expression) & inner):
             return place if walk.free_columns(guard) or inner else 0

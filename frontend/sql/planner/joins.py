@@ -19,6 +19,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, NamedTuple
 
+from msgspec import Struct
+
 from frontend.errors import SqlError
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable, is_plain_equality
@@ -71,7 +73,14 @@ class JoinGoal:
     ordered: bool = False
 
 
-EVERYTHING = JoinGoal()
+class JoinStep(Struct):
+    """One join whose method is being chosen. `left` is already a physical plan; `right` is logical."""
+
+    kind: Any
+    left: logical.Plan
+    right: logical.Plan
+    conditions: list[logical.Expression]
+    columns: tuple[logical.Column, ...]
 
 
 class _Joined(NamedTuple):
@@ -211,14 +220,11 @@ class JoinPlanner(Estimates):
         joined = self._begin(first, start, parts, everything)
         waiting = [relation for relation in relations if relation is not first]
         while waiting:
-            best = min(
-                [
-                    (self._joined_with(joined, item, everything, goal), item)
-                    for item in joined.next_ones(waiting, everything)
-                ],
-                key=lambda found: found[0].cost,
-            )
-            joined, relation = best
+            options = [
+                (self._joined_with(joined, item, everything, goal), item)
+                for item in joined.next_ones(waiting, everything)
+            ]
+            joined, relation = min(options, key=lambda found: found[0].cost)
             if self.cost(joined.plan).partial(goal.part) > cost_max:
                 return None
             waiting = [item for item in waiting if item is not relation]
@@ -245,7 +251,7 @@ class JoinPlanner(Estimates):
         now = independent(now, joined.applied)
         columns = (*joined.plan.columns, *relation.columns)
         lateral = bool(references(relation) & everything - produced_columns(relation))
-        plan = self.join("inner", joined.plan, relation, now, columns, lateral, goal)
+        plan = self.join(JoinStep("inner", joined.plan, relation, now, columns), lateral, goal)
         cost = self.cost(plan).partial(goal.part) + self.rows(plan) * goal.part
         return _Joined(plan, have, [*joined.applied, *now], rest, cost)
 
@@ -287,11 +293,12 @@ class JoinPlanner(Estimates):
         planned = self.physical(left)
         part = 1.0 if wanted is None else min(wanted / max(self.rows(planned), 1.0), 1.0)
         conditions = conjuncts(node.condition)
-        joined = self.join(kind, planned, right, conditions, node.columns, lateral, JoinGoal(part))
+        joined = self.join(JoinStep(kind, planned, right, conditions, node.columns), lateral, JoinGoal(part))
         distinct = self._distinct_side(left, right, conditions) if kind == "semi" and not lateral else None
         if distinct is None:
             return joined
-        inner = self.join("inner", self.physical(distinct), left, conditions, node.columns, False, JoinGoal(part))
+        step = JoinStep("inner", self.physical(distinct), left, conditions, node.columns)
+        inner = self.join(step, False, JoinGoal(part))
         self.note(inner, self.rows(joined))
         return min([joined, inner], key=lambda plan: self.cost(plan).partial(part))
 
@@ -313,61 +320,33 @@ class JoinPlanner(Estimates):
 
     # ── one join ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def join(
-        self,
-        kind: Any,
-        left: logical.Plan,
-        right: logical.Plan,
-        conditions: list[logical.Expression],
-        columns: tuple[logical.Column, ...],
-        lateral: bool,
-        goal: JoinGoal = EVERYTHING,
-    ) -> logical.Plan:
-        """Choose the cheapest method for one join. `left` is already a physical plan; `right` is logical."""
+    def join(self, step: JoinStep, lateral: bool, goal: JoinGoal) -> logical.Plan:
+        """Choose the cheapest method for one join."""
         if lateral:
-            return self._lateral_join(kind, left, right, conditions, columns, goal)
-        planned_right = self.physical(right)
-        rows = self.joined(kind, left, planned_right, conditions)
-        plans = [self._joined_in_memory(kind, left, planned_right, conditions, columns, goal)]
-        if kind in ("inner", "left", "semi", "anti") and ENABLED.index_joins:
-            looped = self._index_loop(kind, left, right, conditions, columns)
-            if looped is None and self._is_worth_a_loop(self.rows(left) * goal.part, planned_right):
-                looped = self._subplan_loop(kind, left, right, conditions, columns)
+            return self._lateral_join(step, goal)
+        planned_right = self.physical(step.right)
+        rows = self.joined(step.kind, step.left, planned_right, step.conditions)
+        plans = [self._joined_in_memory(step, planned_right, goal)]
+        if step.kind in ("inner", "left", "semi", "anti") and ENABLED.index_joins:
+            looped = self._index_loop(step)
+            if looped is None and self._is_worth_a_loop(self.rows(step.left) * goal.part, planned_right):
+                looped = self._subplan_loop(step)
             if looped is not None:
                 plans.append(looped)
         for plan in plans:
             self.note(plan, rows)
         return min(reversed(plans), key=lambda plan: self.cost(plan).partial(goal.part))
 
-    def _lateral_join(
-        self,
-        kind: Any,
-        left: logical.Plan,
-        right: logical.Plan,
-        conditions: list[logical.Expression],
-        columns: tuple[logical.Column, ...],
-        goal: JoinGoal,
-    ) -> logical.Plan:
-        if kind == "inner" and ENABLED.lateral_flattening:
-            flat = self._without_lateral(left, right, conditions, columns, goal)
-            if flat is not None:
-                return flat
-        inner = filtered(right, conditions) if kind == "inner" else right
-        condition = None if kind == "inner" else conjunction(self.expressions(tuple(conditions)))
-        return NestedLoop(
-            columns=columns, kind=kind, left=left, right=self.physical(inner), condition=condition, lateral=True
-        )
+    def _lateral_join(self, step: JoinStep, goal: JoinGoal) -> logical.Plan:
+        if step.kind != "inner":
+            condition = conjunction(self.expressions(tuple(step.conditions)))
+            return replace(self._loop(step, self.physical(step.right)), condition=condition)
+        flat = self._without_lateral(step, goal) if ENABLED.lateral_flattening else None
+        return flat or self._loop(step, self.physical(filtered(step.right, step.conditions)))
 
-    def _joined_in_memory(
-        self,
-        kind: Any,
-        left: logical.Plan,
-        right: logical.Plan,
-        conditions: list[logical.Expression],
-        columns: tuple[logical.Column, ...],
-        goal: JoinGoal,
-    ) -> logical.Plan:
-        """Build a hash join of two physical plans, or a nested loop if there is no equality condition."""
+    def _joined_in_memory(self, step: JoinStep, right: logical.Plan, goal: JoinGoal) -> logical.Plan:
+        """Build a hash join with the physical plan `right`, or a nested loop if there is no equality condition."""
+        kind, left, conditions, columns = step.kind, step.left, step.conditions, step.columns
         left_ids, right_ids = produced_columns(left), produced_columns(right)
         left_keys, right_keys, types, residual = equalities(conditions, left_ids, right_ids)
         may_swap = kind == "inner" and not goal.ordered and goal.part == 1.0
@@ -398,55 +377,39 @@ class JoinPlanner(Estimates):
             and is_unique(right, right_keys, self.catalog),
         )
 
-    def _without_lateral(
-        self,
-        left: logical.Plan,
-        right: logical.Plan,
-        conditions: list[logical.Expression],
-        columns: tuple[logical.Column, ...],
-        goal: JoinGoal,
-    ) -> logical.Plan | None:
+    def _without_lateral(self, step: JoinStep, goal: JoinGoal) -> logical.Plan | None:
         """Plan `LATERAL (SELECT … FROM t WHERE t.x = left.y)` as a plain join.
 
         Return None if the subquery's input refers to the left side other than through its filter conditions.
         """
+        left, right, columns = step.left, step.right, step.columns
         project = right if isinstance(right, logical.Project) else None
         below = right if project is None else project.input
         if not isinstance(below, logical.Filter) or below.security or walk.is_volatile(right):
             return None
         if references(below.input) & produced_columns(left):
             return None
-        joining = [*conjuncts(below.condition), *conditions]
+        joining = [*conjuncts(below.condition), *step.conditions]
         if project is None:
-            return self.join("inner", left, below.input, joining, columns, False, goal)
-        computed = dict(zip([column.id for column in project.columns], project.expressions, strict=True))
+            return self.join(JoinStep("inner", left, below.input, joining, columns), False, goal)
+        computed = walk.computed_columns(project)
         joining = [walk.substitute(condition, computed) for condition in joining]
         inner = (*left.columns, *below.input.columns)
-        joined = self.join("inner", left, below.input, joining, inner, False, goal)
+        joined = self.join(JoinStep("inner", left, below.input, joining, inner), False, goal)
         shown = [computed.get(column.id) or reference_to(column) for column in columns]
         return logical.Project(columns=columns, input=joined, expressions=self.expressions(tuple(shown)))
 
-    def _index_loop(
-        self,
-        kind: Any,
-        left: logical.Plan,
-        right: logical.Plan,
-        conditions: list[logical.Expression],
-        columns: tuple[logical.Column, ...],
-    ) -> logical.Plan | None:
+    def _index_loop(self, step: JoinStep) -> logical.Plan | None:
         """Plan an index nested loop, or return None if no access path uses the left side's values."""
         projections: list[logical.Project] = []
-        scan = right
+        scan, joining = step.right, step.conditions
         own: list[logical.Expression] = []
-        joining = list(conditions)
         while isinstance(scan, (logical.Project, logical.Filter)):
             if isinstance(scan, logical.Filter):
                 own = [*conjuncts(scan.condition), *own]
                 scan = scan.input
                 continue
-            replacements = {
-                column.id: expression for column, expression in zip(scan.columns, scan.expressions, strict=True)
-            }
+            replacements = walk.computed_columns(scan)
             if walk.is_volatile(scan.expressions) or own:
                 return None
             joining = [walk.substitute(condition, replacements) for condition in joining]
@@ -459,10 +422,10 @@ class JoinPlanner(Estimates):
             looked_up = self.with_lookup_key(scan, joining)
             if looked_up is None:
                 return None
-            return self._loop(kind, left, filtered(looked_up, self.expressions(tuple(every))), projections, columns)
+            return self._loop(step, filtered(looked_up, self.expressions(tuple(every))), projections)
         if not isinstance(scan, logical.Scan):
             return None
-        outer = produced_columns(left)
+        outer = produced_columns(step.left)
         found = [
             candidate
             for candidate in candidates(scan, every, self.statistics.rows(scan.table), self)
@@ -471,17 +434,11 @@ class JoinPlanner(Estimates):
         best = min(found, key=lambda item: item.cost, default=None)
         if best is None:
             return None
-        return self._loop(kind, left, self.with_path(scan, every, best.path, best.answered), projections, columns)
+        return self._loop(step, self.with_path(scan, every, best.path, best.answered), projections)
 
-    def _subplan_loop(
-        self,
-        kind: Any,
-        left: logical.Plan,
-        right: logical.Plan,
-        conditions: list[logical.Expression],
-        columns: tuple[logical.Column, ...],
-    ) -> logical.Plan | None:
+    def _subplan_loop(self, step: JoinStep) -> logical.Plan | None:
         """Plan a union, grouping or join on the right side for each left row, with the conditions pushed into it."""
+        right, conditions = step.right, step.conditions
         if not conditions or not ENABLED.parameterized_subplans:
             return None
         nodes = list(walk.walk((right, tuple(conditions))))
@@ -492,20 +449,15 @@ class JoinPlanner(Estimates):
         if separates_equal_values(tuple(conditions), produced_columns(right)):
             return None  # it would split the groups of the right side
         inner = self.for_each_row(right, conditions)
-        return None if inner is None else self._loop(kind, left, inner, (), columns)
+        return None if inner is None else self._loop(step, inner)
 
-    def _loop(
-        self,
-        kind: Any,
-        left: logical.Plan,
-        inner: logical.Plan,
-        projections: Sequence[logical.Project],
-        columns: tuple[logical.Column, ...],
-    ) -> logical.Plan:
+    def _loop(self, step: JoinStep, inner: logical.Plan, projections: Sequence[logical.Project] = ()) -> NestedLoop:
         """Build a nested loop that runs `inner` and its projections for each left row."""
         for projection in reversed(projections):
             inner = replace(projection, input=inner, expressions=self.expressions(projection.expressions))
-        return NestedLoop(columns=columns, kind=kind, left=left, right=inner, condition=None, lateral=True)
+        return NestedLoop(
+            columns=step.columns, kind=step.kind, left=step.left, right=inner, condition=None, lateral=True
+        )
 
 
 def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
@@ -571,17 +523,13 @@ def equalities(
         ):
             first, second = condition.arguments
             used = references(first), references(second)
+            if used[0] & right_ids:
+                first, second, used = second, first, used[::-1]
             if used[0] & left_ids and not used[0] & right_ids and used[1] & right_ids and not used[1] & left_ids:
-                pair = first, second
-            elif used[0] & right_ids and not used[0] & left_ids and used[1] & left_ids and not used[1] & right_ids:
-                pair = second, first
-            else:
-                residual.append(condition)
+                left_keys.append(first)
+                right_keys.append(second)
+                types.append(first.type)
                 continue
-            left_keys.append(pair[0])
-            right_keys.append(pair[1])
-            types.append(pair[0].type)
-            continue
         residual.append(condition)
     return left_keys, right_keys, types, residual
 
@@ -603,18 +551,12 @@ def is_unique(node: logical.Plan, keys: Sequence[logical.Expression], catalog: C
     wanted = [stripped(key) for key in keys]
     while isinstance(node, logical.Filter | logical.Project | logical.Sort):
         if isinstance(node, logical.Project):
-            replacements = {
-                column.id: expression for column, expression in zip(node.columns, node.expressions, strict=True)
-            }
+            replacements = walk.computed_columns(node)
             wanted = [stripped(walk.substitute(key, replacements)) for key in wanted]
         node = node.input
     if isinstance(node, logical.Scan):
         for shape in shapes(node, catalog):
-            if (
-                shape.unique
-                and not shape.predicate
-                and all(part is not None and part in wanted for part in shape.expressions)
-            ):
+            if shape.unique and not shape.predicate and all(part in wanted for part in shape.expressions):
                 return True
         return False
     if isinstance(node, logical.Aggregate) and node.grouping_sets is None and node.keys:

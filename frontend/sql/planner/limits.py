@@ -69,8 +69,7 @@ def push_down_limit(
     `count` rows are sufficient.
     """
     if isinstance(node, logical.Project):
-        computed = dict(zip([column.id for column in node.columns], node.expressions, strict=True))
-        inner = push_down_limit(node.input, walk.substitute(tuple(keys), computed), count)
+        inner = push_down_limit(node.input, walk.substitute(tuple(keys), walk.computed_columns(node)), count)
         return None if inner is None else replace(node, input=inner)
     if isinstance(node, logical.SetOperation) and node.operation == "union" and node.all and keys:
         return replace(node, left=_arm(node, node.left, keys, count), right=_arm(node, node.right, keys, count))

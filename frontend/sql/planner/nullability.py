@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import conjuncts
 
@@ -14,7 +16,7 @@ def never_null(plan: logical.Plan, column: int) -> bool:
         found = dict(zip([item.id for item in plan.columns], plan.attributes, strict=True)).get(column, 0)
         return found > 0 and (plan.table.columns[found - 1].not_null or found in plan.table.row_key)
     if isinstance(plan, logical.Project):
-        computed = dict(zip([item.id for item in plan.columns], plan.expressions, strict=True)).get(column)
+        computed = walk.computed_columns(plan).get(column)
         while (
             isinstance(computed, logical.Cast)
             and computed.implicit
@@ -24,7 +26,7 @@ def never_null(plan: logical.Plan, column: int) -> bool:
         if isinstance(computed, logical.Constant):
             return computed.value is not None
         return isinstance(computed, logical.ColumnRef) and never_null(plan.input, computed.id)
-    if isinstance(plan, logical.Filter) and any(_asks_for_value(part, column) for part in conjuncts(plan.condition)):
+    if isinstance(plan, logical.Filter) and column in null_tested(conjuncts(plan.condition), negated=True):
         return True
     if isinstance(plan, _PASSING):
         return never_null(plan.input, column)
@@ -39,11 +41,9 @@ def never_null(plan: logical.Plan, column: int) -> bool:
     return False
 
 
-def _asks_for_value(part: logical.Expression, column: int) -> bool:
-    return (
-        isinstance(part, logical.NullTest)
-        and part.negated
-        and not part.row
-        and isinstance(part.operand, logical.ColumnRef)
-        and part.operand.id == column
-    )
+def null_tested(conditions: Sequence[logical.Expression], *, negated: bool) -> Iterator[int]:
+    """Yield the ids of the columns that the conditions test with IS NULL, or with IS NOT NULL if `negated`."""
+    for part in conditions:
+        match part:  # A composite value whose fields are all NULL also satisfies IS NULL.
+            case logical.NullTest(row=False, operand=logical.ColumnRef(id=column)) if part.negated == negated:
+                yield column

@@ -47,7 +47,15 @@ from frontend.sql.planner.access_paths import (
 )
 from frontend.sql.planner.cost import RECURSION, SMALL_ROWS, reference_to
 from frontend.sql.planner.ctes import inline_limited_cte
-from frontend.sql.planner.joins import JoinGoal, JoinPlanner, equalities, flatten_inner_joins, is_single, usable
+from frontend.sql.planner.joins import (
+    JoinGoal,
+    JoinPlanner,
+    JoinStep,
+    equalities,
+    flatten_inner_joins,
+    is_single,
+    usable,
+)
 from frontend.sql.planner.leakproof import is_leakproof, may_leak
 from frontend.sql.planner.limits import push_down_limit, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
@@ -121,9 +129,7 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
         plan = plan.input
     if not isinstance(plan, logical.Filter) or walk.is_volatile(plan) or not ENABLED.hashed_exists:
         return exists
-    made = frozenset().union(
-        *[produced_columns(item) for item in walk.walk(plan.input) if isinstance(item, logical.Plan)]
-    )
+    made = walk.defined_columns(plan.input)
     if references(plan.input) - made:
         return exists  # already an index lookup per outer row
     inner = {column.id: column for column in plan.input.columns}
@@ -150,30 +156,18 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
         rest.append(_is_present(side))
     if not operands:
         return exists
-    width = len(operands)
+    width, shown = len(operands), tuple(map(reference_to, columns))
+    slots = [
+        logical.CaseValue(type=each.type, typmod=each.typmod, slot=slot)
+        for slot, each in enumerate([*operands, *shown])
+    ]
     comparison = conjunction(
-        [
-            replace(
-                equality,
-                arguments=(
-                    logical.CaseValue(type=operand.type, typmod=operand.typmod, slot=place),
-                    logical.CaseValue(type=column.type, typmod=column.typmod, slot=width + place),
-                ),
-            )
-            for place, (equality, operand, column) in enumerate(zip(equalities, operands, columns, strict=True))
-        ]
+        [replace(each, arguments=(slots[at], slots[width + at])) for at, each in enumerate(equalities)]
     )
     assert comparison is not None
+    rows = logical.Project(columns=tuple(columns), input=filtered(plan.input, rest), expressions=shown)
     member = logical.QuantifiedSubquery(
-        type=oids.BOOL,
-        operands=tuple(operands),
-        plan=logical.Project(
-            columns=tuple(columns),
-            input=filtered(plan.input, rest),
-            expressions=tuple([reference_to(column) for column in columns]),
-        ),
-        comparison=comparison,
-        all=False,
+        type=oids.BOOL, operands=tuple(operands), plan=rows, comparison=comparison, all=False
     )
     found = logical.BooleanTest(type=oids.BOOL, operand=member, test="true", negated=False)
     return conjunction([*[_is_present(operand) for operand in operands], found]) or found
@@ -589,7 +583,7 @@ class Planner(JoinPlanner):
         """
         keys = self.expressions(node.keys)
         best: logical.Plan = replace(node, input=self.physical(node.input), keys=keys)
-        if all(_is_constant(key.expression) for key in node.keys):
+        if all(isinstance(key.expression, logical.Constant | logical.ParameterRef) for key in node.keys):
             return best
         part = 1.0 if wanted is None else min(wanted / max(self.rows(best), 1.0), 1.0)
         for count in range(len(keys), 0, -1):
@@ -615,10 +609,7 @@ class Planner(JoinPlanner):
         if walk.is_volatile(tuple(keys)):
             return None
         if isinstance(source, logical.Project):
-            replacements = {
-                column.id: expression for column, expression in zip(source.columns, source.expressions, strict=True)
-            }
-            inner = self._ordered(source.input, _with_replaced(keys, replacements), wanted)
+            inner = self._ordered(source.input, _with_replaced(keys, walk.computed_columns(source)), wanted)
             if inner is None:
                 return None
             return replace(source, input=inner, expressions=self.expressions(source.expressions))
@@ -631,8 +622,7 @@ class Planner(JoinPlanner):
             if isinstance(source, logical.Window):
                 return self._ordered_window(source, keys, wanted)
             if isinstance(source, logical.ProjectSet) and not walk.is_volatile(source.expressions):
-                computed = dict(zip([column.id for column in source.columns], source.expressions, strict=True))
-                below = _with_replaced(keys, computed)
+                below = _with_replaced(keys, walk.computed_columns(source))
                 if not any(isinstance(item, logical.SetReturningCall) for item in walk.walk(tuple(below))):
                     inner = self._ordered(source.input, below, wanted)
                     return None if inner is None else self._others(source, inner)
@@ -734,8 +724,8 @@ class Planner(JoinPlanner):
                 return None
             part = 1.0 if wanted is None else min(wanted / max(self.rows(left), 1.0), 1.0)
             lateral = bool(references(node.right) & produced_columns(left))
-            goal = JoinGoal(part, ordered=True)
-            joined = self.join(node.kind, left, node.right, conjuncts(node.condition), node.columns, lateral, goal)
+            step = JoinStep(node.kind, left, node.right, conjuncts(node.condition), node.columns)
+            joined = self.join(step, lateral, JoinGoal(part, ordered=True))
             return filtered(joined, self.expressions(tuple(conditions)))
         if node.kind != "inner":
             return None
@@ -813,15 +803,10 @@ class Planner(JoinPlanner):
         if descending is None or call.filter is not None or call.order_by or walk.is_volatile(call):
             return None
         argument = call.arguments[0]
-        present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
-        key = logical.SortKey(
-            expression=argument,
-            descending=descending,
-            nulls_first=descending,
-            collator=next(iter(call.collators), None),
-        )
+        collator = next(iter(call.collators), None)
+        key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending, collator=collator)
         one = logical.Constant(type=oids.INT8, value=1)
-        source = push(source, [present])
+        source = push(source, [_is_present(argument)])
         # With NULLs filtered out, an index with either NULL ordering can be used.
         for either in (key, replace(key, nulls_first=not descending)):
             ordered = self._ordered(source, [either], 1.0)
@@ -856,8 +841,7 @@ def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:
     """Return the columns in a condition that come from neither the relation nor one of its subqueries."""
-    inner = [produced_columns(item) for item in walk.walk(condition) if isinstance(item, logical.Plan)]
-    return references(condition) - own.union(*inner)
+    return references(condition) - own - walk.defined_columns(condition)
 
 
 def _is_exact(key: logical.SortKey) -> bool:
@@ -876,7 +860,3 @@ def _with_replaced(
     keys: Sequence[logical.SortKey], replacements: dict[int, logical.Expression]
 ) -> list[logical.SortKey]:
     return [replace(key, expression=walk.substitute(key.expression, replacements)) for key in keys]
-
-
-def _is_constant(expression: logical.Expression) -> bool:
-    return isinstance(expression, logical.Constant | logical.ParameterRef)

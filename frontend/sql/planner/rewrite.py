@@ -16,6 +16,7 @@ Each rewrite is a function from plan to plan. Column ids are preserved, so the n
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from frontend.builtin import registry
 from frontend.errors import SqlError
@@ -33,7 +34,7 @@ from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
 from frontend.sql.planner.leakproof import is_leakproof, stable_operand
 from frontend.sql.planner.negations import push_down_not
-from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
+from frontend.sql.planner.subqueries import left_join_to_anti_join, passed_on, split, subquery_to_join
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from storage.optimizations import ENABLED
@@ -95,9 +96,7 @@ def simplify(expression: logical.Expression) -> logical.Expression:
             return operand if operand.value is None else (FALSE if operand.value else TRUE)
         if isinstance(operand, logical.Not):
             return operand.operand
-        if isinstance(operand, logical.NullTest) and not operand.row:
-            return replace(operand, negated=not operand.negated)
-        if isinstance(operand, logical.InList):
+        if isinstance(operand, logical.InList) or (isinstance(operand, logical.NullTest) and not operand.row):
             return replace(operand, negated=not operand.negated)
         return push_down_not(expression) or expression
     if isinstance(expression, logical.Cast | logical.ApplyTypmod):
@@ -201,27 +200,21 @@ def _simplify_boolean(expression: logical.BooleanOperation) -> logical.Expressio
                 parts.append(part)
     if not parts:
         return FALSE if decisive else TRUE
+    if decisive and ENABLED.or_to_in_list:
+        parts = _equalities_to_list(parts)
     if len(parts) == 1:
         return parts[0]
-    if decisive:
-        parts = _equalities_to_list(parts) if ENABLED.or_to_in_list else parts
-        if len(parts) == 1:
-            return parts[0]
-        return _with_shared_parts(replace(expression, arguments=tuple(parts)))
-    return replace(expression, arguments=tuple(parts))
+    expression = replace(expression, arguments=tuple(parts))
+    return _with_shared_parts(expression) if decisive else expression
 
 
 def _with_shared_parts(expression: logical.BooleanOperation) -> logical.Expression:
     """Factor (a AND b) OR (a AND c) into a AND (b OR c), so that an index or a join can use `a`."""
     arms = [conjuncts(argument) for argument in expression.arguments]
-    shared = [
-        part
-        for part in arms[0]
-        if all(any(part == other for other in arm) for arm in arms[1:]) and not walk.is_volatile(part)
-    ]
+    shared = [part for part in arms[0] if all(part in arm for arm in arms[1:]) and not walk.is_volatile(part)]
     if not shared or not ENABLED.or_factoring:
         return expression
-    rest = [[part for part in arm if not any(part == other for other in shared)] for arm in arms]
+    rest = [[part for part in arm if part not in shared] for arm in arms]
     if not all(rest):
         return conjunction(shared) or TRUE  # one arm consists only of the shared conditions
     either = replace(expression, arguments=tuple([conjunction(arm) or TRUE for arm in rest]))
@@ -241,8 +234,8 @@ def _is_known(expression: logical.Expression, seen: set[logical.Expression]) -> 
 
 def _equalities_to_list(parts: list[logical.Expression]) -> list[logical.Expression]:
     """Merge x = 1 OR x = $2 into x IN (1, $2), for equalities with the same operator and operand."""
-    groups: dict[tuple[int, logical.Expression], list[logical.Call]] = {}
-    for part in parts:
+    groups: dict[object, list[Any]] = {}
+    for place, part in enumerate(parts):
         if (
             isinstance(part, logical.Call)
             and part.operator == "="
@@ -253,39 +246,17 @@ def _equalities_to_list(parts: list[logical.Expression]) -> list[logical.Express
             and has_hash(part.arguments[0])
         ):
             groups.setdefault((part.proc_oid, part.arguments[0]), []).append(part)
-    result: list[logical.Expression] = []
-    merged: set[int] = set()
-    for part in parts:
-        if id(part) in merged:
-            continue
-        group = (
-            groups.get((part.proc_oid, part.arguments[0]))
-            if isinstance(part, logical.Call) and part.arguments and has_hash(part.arguments[0])
-            else None
-        )
-        if not group or len(group) < 2 or not any(item is part for item in group):
-            result.append(part)
-            continue
-        merged.update([id(item) for item in group])
-        first = group[0]
-        left, right = first.arguments
-        comparison = replace(
-            first,
-            arguments=(
-                logical.CaseValue(type=left.type, typmod=left.typmod, collation=left.collation, slot=0),
-                logical.CaseValue(type=right.type, slot=1),
-            ),
-        )
-        result.append(
-            logical.InList(
-                type=oids.BOOL,
-                operand=left,
-                items=tuple([item.arguments[1] for item in group]),
-                comparison=comparison,
-                negated=False,
-            )
-        )
-    return result
+        else:
+            groups[place] = [part]
+    return [group[0] if len(group) == 1 else _as_list(group) for group in groups.values()]
+
+
+def _as_list(equalities: list[logical.Call]) -> logical.InList:
+    left, right = equalities[0].arguments
+    operand = logical.CaseValue(type=left.type, typmod=left.typmod, collation=left.collation, slot=0)
+    comparison = replace(equalities[0], arguments=(operand, logical.CaseValue(type=right.type, slot=1)))
+    items = tuple([each.arguments[1] for each in equalities])
+    return logical.InList(type=oids.BOOL, operand=left, items=items, comparison=comparison, negated=False)
 
 
 def _simplify_case(case: logical.CaseExpression) -> logical.Expression:
@@ -325,11 +296,9 @@ def _inline_with(plan: logical.Plan) -> logical.Plan:
         if not simple or not (cte.materialized is not True if len(uses) == 1 else can_be_copied(cte)):
             kept.append(cte)
             continue
-        definition, is_shared = cte, len(uses) > 1
+        is_shared = len(uses) > 1
 
-        def inlined(
-            node: logical.Plan, cte: logical.CteDefinition = definition, copies: bool = is_shared
-        ) -> logical.Plan:
+        def inlined(node: logical.Plan, cte: logical.CteDefinition = cte, copies: bool = is_shared) -> logical.Plan:
             if not isinstance(node, logical.CteScan) or node.cte != cte.id:
                 return node
             return in_place_of(node, renumbered(cte.plan) if copies else cte.plan)
@@ -395,17 +364,11 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         )
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.With):
-        ctes = tuple(
-            [
-                replace(
-                    cte,
-                    plan=push(cte.plan, []),
-                    recursive_step=None if cte.recursive_step is None else push(cte.recursive_step, []),
-                )
-                for cte in plan.ctes
-            ]
-        )
-        return replace(plan, ctes=ctes, body=push(plan.body, conditions))
+        ctes = [
+            replace(cte, plan=push(cte.plan, []), recursive_step=cte.recursive_step and push(cte.recursive_step, []))
+            for cte in plan.ctes
+        ]
+        return replace(plan, ctes=tuple(ctes), body=push(plan.body, conditions))
     changes: dict[str, logical.Plan] = {}
     for name in walk.child_fields(type(plan)):
         value = getattr(plan, name)
@@ -449,7 +412,7 @@ def _push_filter(plan: logical.Filter, conditions: list[logical.Expression]) -> 
 
 
 def _push_project(plan: logical.Project, conditions: list[logical.Expression]) -> logical.Plan:
-    replacements = {column.id: expression for column, expression in zip(plan.columns, plan.expressions, strict=True)}
+    replacements = walk.computed_columns(plan)
     down: list[logical.Expression] = []
     above: list[logical.Expression] = []
     for condition in conditions:
@@ -469,16 +432,14 @@ def _simplified(expression: logical.Expression) -> logical.Expression:
 
 def _rejects_null(condition: logical.Expression, ids: frozenset[int]) -> bool:
     """Check whether the condition cannot be TRUE when all columns in `ids` are NULL."""
-    if isinstance(condition, logical.Call):
-        return condition.strict and any(_is_null_with(argument, ids) for argument in condition.arguments)
+    if isinstance(condition, logical.Call | logical.ColumnRef):
+        return _is_null_with(condition, ids)
     if isinstance(condition, logical.NullTest):
         return condition.negated and not condition.row and _is_null_with(condition.operand, ids)
     if isinstance(condition, logical.InList):
         return _is_null_with(condition.operand, ids)
     if isinstance(condition, logical.Quantified):
         return not condition.all and _is_null_with(condition.operand, ids)  # ALL is TRUE for an empty array
-    if isinstance(condition, logical.ColumnRef):
-        return condition.id in ids
     if isinstance(condition, logical.BooleanOperation):
         tests = [_rejects_null(argument, ids) for argument in condition.arguments]
         return any(tests) if condition.operator == "and" else all(tests)
@@ -609,10 +570,7 @@ def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Exp
     down, above = split(conditions, lambda item: _movable(item) and may_pass(item))
 
     def side(source: logical.Plan) -> logical.Plan:
-        replacements: dict[int, logical.Expression] = {
-            column.id: logical.ColumnRef(type=inner.type, typmod=inner.typmod, collation=inner.collation, id=inner.id)
-            for column, inner in zip(plan.columns, source.columns, strict=True)
-        }
+        replacements = dict(zip([column.id for column in plan.columns], map(passed_on, source.columns), strict=True))
         return push(source, [walk.substitute(condition, replacements) for condition in down])
 
     return filtered(replace(plan, left=side(plan.left), right=side(plan.right)), above)

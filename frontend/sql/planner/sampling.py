@@ -201,19 +201,6 @@ class KnownColumn:
         is_skewed: Whether some values are so much more common than others that they need a different plan.
     """
 
-    __slots__ = (
-        "_bounds",
-        "_collated",
-        "_common",
-        "_hashing",
-        "_order",
-        "_ordered_common",
-        "_rest",
-        "distinct",
-        "is_skewed",
-        "nulls",
-    )
-
     def __init__(self, column: Column, statistics: ColumnStatistics, rows: float) -> None:
         self.nulls = statistics.nulls
         self.distinct = max(statistics.distinct if statistics.distinct >= 0 else -statistics.distinct * rows, 1.0)

@@ -14,7 +14,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import filtered, has_subquery
-from frontend.sql.planner.nullability import never_null
+from frontend.sql.planner.nullability import never_null, null_tested
 from frontend.types import oids
 from storage.optimizations import ENABLED
 
@@ -33,6 +33,11 @@ def split(
     for condition in conditions:
         (yes if test(condition) else no).append(condition)
     return yes, no
+
+
+def passed_on(column: logical.Column) -> logical.Expression:
+    """Return a reference to a column that keeps its collation."""
+    return logical.ColumnRef(type=column.type, typmod=column.typmod, collation=column.collation, id=column.id)
 
 
 def subquery_to_join(source: logical.Plan, condition: logical.Expression) -> logical.Plan | None:
@@ -59,7 +64,7 @@ def _compares_values(source: logical.Plan, members: logical.QuantifiedSubquery) 
     ) and all(never_null(members.plan, column.id) for column in members.plan.columns)
 
 
-def _exists_join(source: logical.Plan, exists: logical.Exists, kind: str) -> logical.Plan | None:
+def _exists_join(source: logical.Plan, exists: logical.Exists, kind: Literal["semi", "anti"]) -> logical.Plan | None:
     plan = exists.plan
     while isinstance(plan, logical.Project):
         plan = plan.input  # EXISTS ignores the output columns
@@ -69,13 +74,7 @@ def _exists_join(source: logical.Plan, exists: logical.Exists, kind: str) -> log
     right, conditions = opened
     if not conditions:
         return None  # uncorrelated: best evaluated once as an expression
-    return logical.Join(
-        columns=source.columns,
-        kind=kind,  # type: ignore[arg-type]
-        left=source,
-        right=right,
-        condition=conjunction(conditions),
-    )
+    return logical.Join(columns=source.columns, kind=kind, left=source, right=right, condition=conjunction(conditions))
 
 
 def _in_join(
@@ -85,32 +84,16 @@ def _in_join(
         return None
     if any(isinstance(item, _SUPPLIES_VALUES) for item in walk.walk(quantified.comparison)):
         return None  # the comparison has its own CaseValues
-    wanted = tuple(
-        [
-            logical.ColumnRef(type=column.type, typmod=column.typmod, collation=column.collation, id=column.id)
-            for column in quantified.plan.columns
-        ]
-    )
     opened = _opened(source, quantified.plan)
     if opened is None:
         return None
     right, conditions = opened
-    width = len(wanted)
-
-    def filled(expression: logical.Expression) -> logical.Expression | None:
-        if isinstance(expression, logical.CaseValue):
-            slot = expression.slot
-            return quantified.operands[slot] if slot < width else wanted[slot - width]
-        return None
-
-    comparison = walk.rewrite(quantified.comparison, filled)
-    return logical.Join(
-        columns=source.columns,
-        kind=kind,
-        left=source,
-        right=right,
-        condition=conjunction([*conjuncts(comparison), *conditions]),
+    slots = [*quantified.operands, *map(passed_on, quantified.plan.columns)]
+    comparison = walk.rewrite(
+        quantified.comparison, lambda item: slots[item.slot] if isinstance(item, logical.CaseValue) else None
     )
+    condition = conjunction([*conjuncts(comparison), *conditions])
+    return logical.Join(columns=source.columns, kind=kind, left=source, right=right, condition=condition)
 
 
 def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, list[logical.Expression]] | None:
@@ -134,21 +117,8 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
         extra = [
             column for column in right.columns if column.id in references(tuple(conditions)) and column.id not in have
         ]
-        passing = tuple(
-            [
-                logical.ColumnRef(type=column.type, typmod=column.typmod, collation=column.collation, id=column.id)
-                for column in extra
-            ]
-        )
-        return (
-            replace(
-                plan,
-                columns=(*plan.columns, *extra),
-                input=right,
-                expressions=(*plan.expressions, *passing),
-            ),
-            conditions,
-        )
+        expressions = (*plan.expressions, *map(passed_on, extra))
+        return replace(plan, columns=(*plan.columns, *extra), input=right, expressions=expressions), conditions
     if isinstance(plan, logical.Filter):
         down, correlated = split(conjuncts(plan.condition), lambda item: not references(item) & outer)
         if any(has_subquery(item) for item in correlated):
@@ -178,28 +148,14 @@ def left_join_to_anti_join(plan: logical.Join, conditions: Sequence[logical.Expr
     The column must be a right-side column that is never NULL in a match. Return None if there is no such condition.
     """
     right_ids = produced_columns(plan.right)
-    for condition in conditions:
-        if (
-            ENABLED.anti_joins
-            and isinstance(condition, logical.NullTest)
-            and not condition.negated
-            and not condition.row  # a composite value whose fields are all NULL also satisfies IS NULL
-            and isinstance(condition.operand, logical.ColumnRef)
-            and condition.operand.id in right_ids
-            and never_null(plan.right, condition.operand.id)
-        ):
-            return logical.Project(
-                columns=plan.columns,
-                input=replace(plan, kind="anti", columns=plan.left.columns),
-                expressions=tuple(
-                    [
-                        logical.Constant(type=column.type, typmod=column.typmod, collation=column.collation, value=None)
-                        if column.id in right_ids
-                        else logical.ColumnRef(
-                            type=column.type, typmod=column.typmod, collation=column.collation, id=column.id
-                        )
-                        for column in plan.columns
-                    ]
-                ),
-            )
-    return None
+    tested = right_ids.intersection(null_tested(conditions, negated=False))
+    if not ENABLED.anti_joins or not any(never_null(plan.right, column) for column in tested):
+        return None
+    expressions = [
+        logical.Constant(type=column.type, typmod=column.typmod, collation=column.collation, value=None)
+        if column.id in right_ids
+        else passed_on(column)
+        for column in plan.columns
+    ]
+    unmatched = replace(plan, kind="anti", columns=plan.left.columns)
+    return logical.Project(columns=plan.columns, input=unmatched, expressions=tuple(expressions))

@@ -13,7 +13,7 @@ from typing import Any
 
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
-from frontend.sql.executor.window_offsets import check_interval_offset, negative_offset
+from frontend.sql.executor.window_offsets import check_offset
 from frontend.sql.functions.dates.datetime_arithmetic import (
     date_minus_interval,
     date_plus_interval,
@@ -36,8 +36,7 @@ def _near(value: Any, bound: Any, less: bool) -> bool:
 
 
 def integer_in_range(value: int, base: int, offset: int, subtract: bool, less: bool) -> bool:
-    if offset < 0:
-        raise negative_offset()
+    check_offset(offset)
     return _near(value, base - offset if subtract else base + offset, less)
 
 
@@ -46,8 +45,7 @@ for _value, _offset in ((2, 2), (2, 4), (2, 8), (4, 2), (4, 4), (4, 8), (8, 8)):
 
 
 def float_in_range(value: float, base: float, offset: float, subtract: bool, less: bool) -> bool:
-    if offset != offset or offset < 0:
-        raise negative_offset()
+    check_offset(offset)
     if value != value:
         return base != base or not less
     if base != base:
@@ -62,8 +60,7 @@ scalar("in_range(float8,float8,float8,bool,bool)", "in_range(float4,float4,float
 
 @scalar("in_range(numeric,numeric,numeric,bool,bool)")
 def numeric_in_range(value: Decimal, base: Decimal, offset: Decimal, subtract: bool, less: bool) -> bool:
-    if offset.is_nan() or offset < 0:
-        raise negative_offset()
+    check_offset(offset)
     if value.is_nan() or base.is_nan():
         return _near(numeric_key(value), numeric_key(base), less)
     if offset.is_infinite() and base.is_infinite() and (base > 0) == subtract:
@@ -74,28 +71,28 @@ def numeric_in_range(value: Decimal, base: Decimal, offset: Decimal, subtract: b
 
 @scalar("in_range(timestamp,timestamp,interval,bool,bool)")
 def timestamp_in_range(value: int, base: int, offset: Interval, subtract: bool, less: bool) -> bool:
-    check_interval_offset(offset)
+    check_offset(offset)
     move = timestamp_minus_interval if subtract else timestamp_plus_interval
     return _near(value, move(base, offset), less)
 
 
 @scalar("in_range(timestamptz,timestamptz,interval,bool,bool)", context=True)
 def timestamptz_in_range(context: Context, value: int, base: int, offset: Interval, subtract: bool, less: bool) -> bool:
-    check_interval_offset(offset)
+    check_offset(offset)
     move = timestamptz_minus_interval if subtract else timestamptz_plus_interval
     return _near(value, move(context, base, offset), less)
 
 
 @scalar("in_range(date,date,interval,bool,bool)")
 def date_in_range(value: int, base: int, offset: Interval, subtract: bool, less: bool) -> bool:
-    check_interval_offset(offset)
+    check_offset(offset)
     move: Callable[[int, Interval], int] = date_minus_interval if subtract else date_plus_interval
     return _near(date_to_timestamp(value), move(base, offset), less)
 
 
 @scalar("in_range(interval,interval,interval,bool,bool)")
 def interval_in_range(value: Interval, base: Interval, offset: Interval, subtract: bool, less: bool) -> bool:
-    check_interval_offset(offset)
+    check_offset(offset)
     move = interval_minus_interval if subtract else interval_plus_interval
     return _near(interval_key(value), interval_key(move(base, offset)), less)
 
@@ -117,8 +114,7 @@ def forward(value: Any, offset: Any, context: Context) -> Any:
 
 @scalar("in_range(time,time,interval,bool,bool)")
 def time_in_range(value: int, base: int, offset: Interval, subtract: bool, less: bool) -> bool:
-    if offset[2] < 0:
-        raise negative_offset()
+    check_offset(offset[2])
     return _near(value, base - offset[2] if subtract else base + offset[2], less)
 
 
@@ -126,7 +122,6 @@ def time_in_range(value: int, base: int, offset: Interval, subtract: bool, less:
 def timetz_in_range(
     value: tuple[int, int], base: tuple[int, int], offset: Interval, subtract: bool, less: bool
 ) -> bool:
-    if offset[2] < 0:
-        raise negative_offset()
+    check_offset(offset[2])
     bound = base[0] - offset[2] if subtract else base[0] + offset[2]
     return _near(timetz_key(value), timetz_key((bound, base[1])), less)
