@@ -43,8 +43,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import wraps
-from typing import Any, Protocol, TypeVar
+from functools import partial, wraps
+from typing import Any, Literal, Protocol, TypeVar
 
 IDENTITY_VALUE = "identity nextval(regclass)"
 """The pseudo-function that identity columns use instead of nextval.
@@ -82,7 +82,7 @@ class ScalarImplementation:
     inline: str | None = None
     names: Mapping[str, object] = field(default_factory=dict)
     context: bool = False
-    typed: bool = False  # For polymorphic functions: also pass the keywords `argument_types` (OIDs) and `result_type`.
+    typed: bool | Literal["result"] = False  # For polymorphic functions; see `with_types`.
     precompile: Callable[..., Callable[[Any], Any]] | None = None
     blocking: bool = False
     prepare: tuple[int, Callable[[Any], Callable[[Any], Any]]] | None = None
@@ -117,7 +117,7 @@ class AggregateImplementation:
     skips_null: bool = True
     inline: tuple[str, str, str] | None = None
     names: Mapping[str, object] = field(default_factory=dict)
-    typed: bool = False  # create(argument_types=…, result_type=…)
+    typed: bool = False  # create(argument_types=…)
     context: bool = False  # create(context)
 
 
@@ -212,12 +212,22 @@ def collated_signature(signature: str, collator: object, type_oid: int) -> str:
     return collated
 
 
+def with_types(
+    implementation: ScalarImplementation | SetReturningImplementation, types: Iterable[int], result_type: int
+) -> Callable[..., Any]:
+    """Return the function of an implementation, with the type OIDs of a call bound if it is polymorphic."""
+    if not implementation.typed:
+        return implementation.call
+    call = partial(implementation.call, argument_types=tuple(types))
+    return partial(call, result_type=result_type) if implementation.typed == "result" else call
+
+
 def scalar(
     *signatures: str,
     inline: str | None = None,
     names: Mapping[str, object] | None = None,
     context: bool = False,
-    typed: bool = False,
+    typed: bool | Literal["result"] = False,
     precompile: Callable[..., Callable[[Any], Any]] | None = None,
     blocking: bool = False,
     prepare: tuple[int, Callable[[Any], Callable[[Any], Any]]] | None = None,
@@ -229,7 +239,7 @@ def scalar(
         inline: A Python expression that the plan compiler emits instead of a call. {0}, {1}, ... are the arguments.
         names: The objects that `inline` refers to, by name.
         context: Pass the evaluation `Context` as the first argument.
-        typed: Also pass the keywords `argument_types` (OIDs) and `result_type`.
+        typed: Also pass the keyword `argument_types` (OIDs). With "result", pass `result_type` too.
         precompile: Takes all arguments but the first, if constant, and returns a function of the first alone.
         blocking: The function is a generator that yields seconds to wait and returns its result.
         prepare: The index of one of two arguments, and a function that takes it and returns a function of the other.
@@ -274,7 +284,7 @@ def aggregate(
         skips_null: Skip rows that have a NULL argument.
         inline: Python templates (initial state, step, result) that the plan compiler can emit instead of calls.
         names: The objects that `inline` refers to, by name.
-        typed: Pass the keywords `argument_types` (OIDs) and `result_type` to the factory.
+        typed: Pass the keyword `argument_types` (OIDs) to the factory.
         context: Pass the evaluation `Context` to the factory.
     """
 
@@ -308,7 +318,7 @@ def set_returning(
 
     Args:
         context: Pass the evaluation `Context` as the first argument.
-        typed: Also pass the keywords `argument_types` (OIDs) and `result_type`.
+        typed: Also pass the keyword `argument_types` (OIDs).
         columns: Also pass `columns`, the (name, type OID, typmod) entries of the call's column definition list.
         blocking: The generator yields seconds to wait instead of rows, and finally returns all rows.
     """

@@ -68,7 +68,7 @@ class _Call:
                 kinds = [key.expression.type for key in call.order_by]
             elif call.within_group:
                 kinds = [argument.type for argument in call.arguments]
-            create = partial(create, argument_types=tuple(kinds), result_type=call.type)
+            create = partial(create, argument_types=tuple(kinds))
         self.create = create
         self.hypothetical = call.within_group and aggregate_by_oid(call.proc_oid).kind == "h"
 

@@ -280,7 +280,7 @@ class Expressions:
                 lambda codes: "(" + instantiate(function, inline, names, codes) + ")",
                 [found.count(str(place)) for place in range(count)],
             )
-        call = with_types(implementation, expression.arguments, expression.type)
+        call = registry.with_types(implementation, [each.type for each in expression.arguments], expression.type)
         cost, shortcut = costs.cost_of(expression.signature), self._shortcut(expression, implementation)
         build = self.guarded_call(call, cost, expression.arguments, implementation.context, expression.strict, shortcut)
         return build, [1] * count
@@ -369,8 +369,8 @@ class Expressions:
 
     def _spread(self, expression: logical.Call, implementation: Any) -> Build:
         *fixed, array = expression.arguments
-        element = logical.Constant(type=type_by_oid(array.type).element, value=None)
-        call, cost = with_types(implementation, (*fixed, element), expression.type), costs.cost_of(expression.signature)
+        types = [*[each.type for each in fixed], type_by_oid(array.type).element]
+        call, cost = registry.with_types(implementation, types, expression.type), costs.cost_of(expression.signature)
         name = self.module.bind(call if cost is None else guarded(call, cost), "spread")
         lead = [self.function.need("context")] if implementation.context else []
         temporary = self.module.fresh("t")
@@ -449,7 +449,7 @@ class Expressions:
         if self.function.kind == "plain":
             raise unsupported(f"{expression.signature.partition('(')[0]}() in an expression of a table's definition")
         arguments = [self.value(argument, scope) for argument in expression.arguments]
-        call = with_types(implementation, expression.arguments, expression.type)
+        call = registry.with_types(implementation, [each.type for each in expression.arguments], expression.type)
         build = self.guarded_call(call, None, expression.arguments, implementation.context)
         steps = (
             self.strict(arguments, build, [1] * len(arguments), True).code
@@ -476,7 +476,7 @@ class Expressions:
             return self.strict(
                 [operand], lambda codes: "(" + instantiate(function, inline, names, codes) + ")", uses, never_null
             )
-        call = with_types(implementation, [expression.operand], expression.type)
+        call = registry.with_types(implementation, [expression.operand.type], expression.type)
         build = self.guarded_call(call, expression.path.cost, [expression.operand], implementation.context)
         if expression.path.method == "domain":
             return Binding(build([operand.code]), operand.nullable)
@@ -844,13 +844,6 @@ _VALUES: dict[type, Any] = {
     logical.ArraySubquery: Expressions._subquery,
     logical.QuantifiedSubquery: Expressions._subquery,
 }
-
-
-def with_types(implementation: Any, arguments: Sequence[logical.Expression], result_type: int) -> Callable[..., Any]:
-    """Return the function of an implementation, with the keywords that a polymorphic one takes."""
-    call: Callable[..., Any] = implementation.call
-    types = tuple([argument.type for argument in arguments])
-    return partial(call, argument_types=types, result_type=result_type) if implementation.typed else call
 
 
 def _is_never_null(call: logical.Call) -> bool:

@@ -16,7 +16,6 @@ from frontend.builtin.procs import proc_by_oid
 from frontend.errors import unsupported
 from frontend.evaluation import costs
 from frontend.sql.compiler.codegen import Binding, Scope, row_bindings, row_code
-from frontend.sql.compiler.expressions import with_types
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling
 from frontend.sql.executor.cte_rows import CteRows
@@ -235,7 +234,7 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
     if implementation is None:
         raise unsupported(f"function {call.signature}")
     is_one_record = isinstance(implementation, registry.ScalarImplementation)
-    function = with_types(implementation, call.arguments, call.type)
+    function = registry.with_types(implementation, [each.type for each in call.arguments], call.type)
     if isinstance(implementation, registry.SetReturningImplementation) and implementation.columns:
         function = partial(
             function, columns=tuple([(column.name, column.type, column.typmod) for column in call.columns])

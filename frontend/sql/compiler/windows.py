@@ -110,8 +110,7 @@ def _call_plan(call: logical.WindowCall, places: tuple[int, ...], condition: int
     implementation = implementation_of(call)
     create: Any = implementation.create
     if implementation.typed:
-        kinds = tuple([argument.type for argument in call.arguments])
-        create = partial(create, argument_types=kinds, result_type=call.type)
+        create = partial(create, argument_types=tuple([argument.type for argument in call.arguments]))
     return WindowCallPlan(None, create, places, condition, implementation.skips_null, context=implementation.context)
 
 

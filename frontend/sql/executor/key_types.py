@@ -8,9 +8,10 @@ can lose information (timestamp to date), the result must convert back to the or
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
+from frontend.builtin.registry import with_types
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.collators import collator_of, equality_key, same_order
@@ -144,7 +145,5 @@ def _converter(source: int, target: int) -> Convert:
 
 def _function(path: CastPath) -> Convert:
     implementation = path.implementation
-    call = implementation.call
-    if implementation.typed:
-        call = partial(call, argument_types=(path.source,), result_type=path.target)
+    call = with_types(implementation, [path.source], path.target)
     return (lambda value, context: call(context, value)) if implementation.context else lambda value, _: call(value)

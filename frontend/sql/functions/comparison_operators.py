@@ -216,7 +216,7 @@ def of_records(compare: Callable[[Any, Any], Any], key: Callable[[Any], Any] | N
 def _polymorphic(
     compare: Callable[[Any, Any], Any], key_of: Callable[[int], Callable[[Any], Any] | None] = sort_key
 ) -> Callable[..., Any]:
-    def compared(left: Any, right: Any, *, argument_types: tuple[int, ...], result_type: int) -> Any:
+    def compared(left: Any, right: Any, *, argument_types: tuple[int, ...]) -> Any:
         left_key, right_key = key_of(argument_types[0]), key_of(argument_types[1])
         return compare(left if left_key is None else left_key(left), right if right_key is None else right_key(right))
 
@@ -287,7 +287,7 @@ def _choice(key: Callable[[Any], Any] | None, larger: bool) -> Callable[[Any, An
 
 
 def _polymorphic_choice(larger: bool) -> Callable[..., Any]:
-    def choose(left: Any, right: Any, *, argument_types: tuple[int, ...], result_type: int) -> Any:
+    def choose(left: Any, right: Any, *, argument_types: tuple[int, ...]) -> Any:
         key = sort_key(argument_types[0])
         return _choice(key, larger)(left, right)
 

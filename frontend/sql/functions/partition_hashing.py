@@ -95,7 +95,6 @@ def satisfies_hash_partition(
     remainder: int | None,
     *values: Any,
     argument_types: Sequence[int],
-    result_type: int,
 ) -> bool:
     """Check whether a key of the hash partitioned table `oid` belongs to the partition with this bound."""
     if oid is None or modulus is None or remainder is None:

@@ -139,13 +139,8 @@ def _value_of_call(call: logical.Call) -> logical.Expression:
     values = [argument.value for argument in call.arguments if isinstance(argument, logical.Constant)]
     if call.strict and None in values:
         return _constant(call, None)
-    keywords = (
-        {"argument_types": tuple([argument.type for argument in call.arguments]), "result_type": call.type}
-        if implementation.typed
-        else {}
-    )
     _require_cheap(None if implementation.inline else costs.cost_of(call.signature), values)
-    value = implementation.call(*values, **keywords)
+    value = registry.with_types(implementation, (each.type for each in call.arguments), call.type)(*values)
     return _constant(call, value) if value_bytes(value) <= SMALL_BYTES_MAX else call  # A cached plan would keep it.
 
 

@@ -92,9 +92,7 @@ def pg_database_collation_actual_version(context: Context, oid: int) -> str | No
 
 
 @scalar("pg_collation_for(any)", context=True, typed=True)
-def pg_collation_for(
-    context: Context, name: str | None, *, argument_types: tuple[int, ...], result_type: int
-) -> str | None:
+def pg_collation_for(context: Context, name: str | None, *, argument_types: tuple[int, ...]) -> str | None:
     """Return the argument, which the binder has replaced by the name of its collation if its type has one."""
     if argument_types != (oids.TEXT,):
         raise SqlError(

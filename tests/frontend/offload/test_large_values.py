@@ -131,7 +131,7 @@ def test_result_size_is_checked_in_advance(signature: str, arguments: tuple[Argu
 )
 def test_aggregates_check_the_size_of_their_final_result(signature: str) -> None:
     implementation = AGGREGATES[signature]
-    keywords: dict[str, Any] = {"argument_types": (oids.TEXT, oids.TEXT), "result_type": oids.TEXT}
+    keywords: dict[str, Any] = {"argument_types": (oids.TEXT, oids.TEXT)}
     state = implementation.create(
         *([CONTEXT] if implementation.context else []), **(keywords if implementation.typed else {})
     )

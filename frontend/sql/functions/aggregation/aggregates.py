@@ -323,7 +323,7 @@ class KeyedExtreme(_OneValue):
             self.value, self.value_key = value, key
 
 
-def _extreme(better: Callable[[Any, Any], bool], *, argument_types: tuple[int, ...], result_type: int) -> Accumulator:
+def _extreme(better: Callable[[Any, Any], bool], *, argument_types: tuple[int, ...]) -> Accumulator:
     return KeyedExtreme(sort_key(argument_types[0]) or unchanged, better)
 
 

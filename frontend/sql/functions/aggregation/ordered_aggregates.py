@@ -99,7 +99,7 @@ class ContinuousInterval(_Continuous):
 class Mode:
     """mode: the most frequent value. On a tie, the first one in sort order wins."""
 
-    def __init__(self, *, argument_types: tuple[int, ...], result_type: int, collator: Collator | None = None) -> None:
+    def __init__(self, *, argument_types: tuple[int, ...], collator: Collator | None = None) -> None:
         self.key = order_key(argument_types[0], collator)
         self.previous: Any = None
         self.run_value: Any = None

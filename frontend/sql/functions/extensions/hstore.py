@@ -169,9 +169,7 @@ def from_arrays(names: Texts | None, texts: Texts | None) -> str | None:
 
 
 @scalar("hstore.hstore(record)", context=True, typed=True)
-def from_record(
-    context: Context, row: Record | None, *, argument_types: tuple[int, ...], result_type: int
-) -> str | None:
+def from_record(context: Context, row: Record | None, *, argument_types: tuple[int, ...]) -> str | None:
     if row is None:
         columns = columns_of_row_type(context, argument_types[0], "hstore")
         return hstore_of([(name, None) for name, _, _ in columns])
@@ -185,12 +183,7 @@ def from_record(
 
 @scalar("hstore.populate_record(anyelement,hstore)", context=True, typed=True)
 def populate_record(
-    context: Context,
-    base: tuple[Any, ...] | None,
-    value: str | None,
-    *,
-    argument_types: tuple[int, ...],
-    result_type: int,
+    context: Context, base: tuple[Any, ...] | None, value: str | None, *, argument_types: tuple[int, ...]
 ) -> Sequence[Any] | None:
     if value is None:
         return base

@@ -107,21 +107,19 @@ def _record_text(record: tuple[Any, ...], context: Context, separator: str) -> s
 
 
 @scalar("to_json(anyelement)", context=True, typed=True)
-def to_json(context: Context, value: Any, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def to_json(context: Context, value: Any, *, argument_types: tuple[int, ...]) -> str:
     return to_json_text(value, argument_types[0], context)
 
 
 @scalar("to_jsonb(anyelement)", context=True, typed=True)
-def to_jsonb(context: Context, value: Any, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def to_jsonb(context: Context, value: Any, *, argument_types: tuple[int, ...]) -> str:
     if argument_types[0] == oids.JSONB:
         return str(value)
     return canonical_jsonb(to_json_text(value, argument_types[0], context))
 
 
 @scalar("array_to_json(anyarray)", "array_to_json(anyarray,bool)", context=True, typed=True)
-def array_to_json(
-    context: Context, array: list[Any], pretty: bool = False, *, argument_types: tuple[int, ...], result_type: int
-) -> str:
+def array_to_json(context: Context, array: list[Any], pretty: bool = False, *, argument_types: tuple[int, ...]) -> str:
     return _array_text(array, element_type(argument_types[0]), context, ",\n " if pretty else ",")
 
 
@@ -162,28 +160,26 @@ def _pairs(
 
 
 @scalar("json_build_object(any)", "json_build_object()", context=True, typed=True)
-def json_build_object(context: Context, *arguments: Any, argument_types: tuple[int, ...], result_type: int) -> str:
+def json_build_object(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
     pairs = _pairs("json_build_object", arguments, argument_types, context)
     return "{" + ", ".join(f"{json_string(key)} : {value}" for key, value in pairs) + "}"
 
 
 @scalar("jsonb_build_object(any)", "jsonb_build_object()", context=True, typed=True)
-def jsonb_build_object(context: Context, *arguments: Any, argument_types: tuple[int, ...], result_type: int) -> str:
+def jsonb_build_object(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
     pairs = _pairs("jsonb_build_object", arguments, argument_types, context)
     return canonical_jsonb("{" + ",".join(f"{json_string(key)}:{value}" for key, value in pairs) + "}")
 
 
 @scalar("json_build_array(any)", "json_build_array()", context=True, typed=True)
-def json_build_array(context: Context, *arguments: Any, argument_types: tuple[int, ...], result_type: int) -> str:
+def json_build_array(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
     types = types_for(arguments, argument_types)
     return "[" + ", ".join(to_json_text(item, oid, context) for item, oid in zip(arguments, types, strict=False)) + "]"
 
 
 @scalar("jsonb_build_array(any)", "jsonb_build_array()", context=True, typed=True)
-def jsonb_build_array(context: Context, *arguments: Any, argument_types: tuple[int, ...], result_type: int) -> str:
-    return canonical_jsonb(
-        json_build_array(context, *arguments, argument_types=argument_types, result_type=result_type)
-    )
+def jsonb_build_array(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
+    return canonical_jsonb(json_build_array(context, *arguments, argument_types=argument_types))
 
 
 def build_object(
@@ -289,9 +285,7 @@ def jsonb_object(keys: list[Any], values: list[Any] | None = None) -> str:
 class JsonArray:
     """json_agg and jsonb_agg. In json output, elements that are arrays or rows start on a new line."""
 
-    def __init__(
-        self, binary: bool, strict: bool, context: Context, *, argument_types: tuple[int, ...], result_type: int
-    ) -> None:
+    def __init__(self, binary: bool, strict: bool, context: Context, *, argument_types: tuple[int, ...]) -> None:
         self.context = context
         self.oid = oid = argument_types[0]
         self.binary = binary
@@ -321,14 +315,7 @@ class JsonObject:
     """json_object_agg and jsonb_object_agg with their strict and unique variants."""
 
     def __init__(
-        self,
-        binary: bool,
-        strict: bool,
-        unique: bool,
-        context: Context,
-        *,
-        argument_types: tuple[int, ...],
-        result_type: int,
+        self, binary: bool, strict: bool, unique: bool, context: Context, *, argument_types: tuple[int, ...]
     ) -> None:
         self.context = context
         self.key_type, self.value_type = argument_types[:2]

@@ -224,7 +224,6 @@ def _make_populate(prefix: str, extra: str, checked: Callable[[str], str]) -> No
         use_json_as_text: bool = False,
         *,
         argument_types: tuple[int, ...],
-        result_type: int,
         columns: Sequence[Column] = (),
     ) -> tuple[Any, ...] | None:
         columns = _populated_columns(context, argument_types[0], f"{prefix}_populate_record", base, columns)
@@ -240,7 +239,6 @@ def _make_populate(prefix: str, extra: str, checked: Callable[[str], str]) -> No
         use_json_as_text: bool = False,
         *,
         argument_types: tuple[int, ...],
-        result_type: int,
         columns: Sequence[Column],
     ) -> Iterable[tuple[Any, ...]]:
         columns = _populated_columns(context, argument_types[0], f"{prefix}_populate_recordset", base, columns)

@@ -354,12 +354,7 @@ def float_width_bucket(operand: float, low: float, high: float, count: int) -> i
 
 @scalar("width_bucket(anycompatible,anycompatiblearray)", typed=True)
 def array_width_bucket(
-    operand: Any,
-    thresholds: Sequence[Any],
-    *,
-    argument_types: tuple[int, ...],
-    result_type: int,
-    collator: Collator | None = None,
+    operand: Any, thresholds: Sequence[Any], *, argument_types: tuple[int, ...], collator: Collator | None = None
 ) -> int:
     if thresholds and isinstance(thresholds[0], list):
         raise SqlError("2202E", "thresholds must be one-dimensional array")

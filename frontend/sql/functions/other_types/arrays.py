@@ -47,7 +47,7 @@ def array_ndims(array: Array) -> int | None:
 
 
 @scalar("array_dims(anyarray)", typed=True)
-def array_dims(array: Array, *, argument_types: Types, result_type: int) -> str | None:
+def array_dims(array: Array, *, argument_types: Types) -> str | None:
     low = lower_bound(argument_types[0])
     return "".join(f"[{low}:{size + low - 1}]" for size in dimensions(array)) or None
 
@@ -61,12 +61,12 @@ def array_length(array: Array, dimension: int) -> int | None:
 
 
 @scalar("array_lower(anyarray,int4)", typed=True)
-def array_lower(array: Array, dimension: int, *, argument_types: Types, result_type: int) -> int | None:
+def array_lower(array: Array, dimension: int, *, argument_types: Types) -> int | None:
     return lower_bound(argument_types[0]) if 0 < dimension <= len(dimensions(array)) else None
 
 
 @scalar("array_upper(anyarray,int4)", typed=True)
-def array_upper(array: Array, dimension: int, *, argument_types: Types, result_type: int) -> int | None:
+def array_upper(array: Array, dimension: int, *, argument_types: Types) -> int | None:
     size = array_length(array, dimension)
     return None if size is None else size + lower_bound(argument_types[0]) - 1
 
@@ -192,7 +192,6 @@ def array_sort(
     nulls_first: bool | None = None,
     *,
     argument_types: Types,
-    result_type: int,
     collator: Collator | None = None,
 ) -> Array:
     """Sort along the first dimension. As in ORDER BY, NULLs sort as the largest values by default."""
@@ -230,20 +229,14 @@ def _positions(array: Array, value: Any, array_type: int, collator: Collator | N
 
 @scalar("array_position(anycompatiblearray,anycompatible)", typed=True)
 def array_position(
-    array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None
+    array: Array | None, value: Any, *, argument_types: Types, collator: Collator | None = None
 ) -> int | None:
     return None if array is None else next(iter(_positions(array, value, argument_types[0], collator)), None)
 
 
 @scalar("array_position(anycompatiblearray,anycompatible,int4)", typed=True)
 def array_position_from(
-    array: Array | None,
-    value: Any,
-    start: int | None,
-    *,
-    argument_types: Types,
-    result_type: int,
-    collator: Collator | None = None,
+    array: Array | None, value: Any, start: int | None, *, argument_types: Types, collator: Collator | None = None
 ) -> int | None:
     if array is None:
         return None
@@ -257,14 +250,14 @@ def array_position_from(
 
 @scalar("array_positions(anycompatiblearray,anycompatible)", typed=True)
 def array_positions(
-    array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None
+    array: Array | None, value: Any, *, argument_types: Types, collator: Collator | None = None
 ) -> Array | None:
     return None if array is None else list(_positions(array, value, argument_types[0], collator))
 
 
 @scalar("array_remove(anycompatiblearray,anycompatible)", typed=True)
 def array_remove(
-    array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None
+    array: Array | None, value: Any, *, argument_types: Types, collator: Collator | None = None
 ) -> Array | None:
     if array is None:
         return None
@@ -279,13 +272,7 @@ def array_remove(
 
 @scalar("array_replace(anycompatiblearray,anycompatible,anycompatible)", typed=True)
 def array_replace(
-    array: Array | None,
-    old: Any,
-    new: Any,
-    *,
-    argument_types: Types,
-    result_type: int,
-    collator: Collator | None = None,
+    array: Array | None, old: Any, new: Any, *, argument_types: Types, collator: Collator | None = None
 ) -> Array | None:
     if array is None:
         return None
@@ -313,9 +300,7 @@ def _keys_of(array: Array, key: Callable[[Any], Any]) -> set[Any]:
 
 
 @scalar("arraycontains(anyarray,anyarray)", typed=True)
-def array_contains(
-    array: Array, part: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None
-) -> bool:
+def array_contains(array: Array, part: Array, *, argument_types: Types, collator: Collator | None = None) -> bool:
     """Implement `@>`: check whether every element of `part` is in `array`. A NULL element never matches."""
     key = _key(argument_types[0], collator)
     wanted = list(flatten(part))
@@ -323,16 +308,12 @@ def array_contains(
 
 
 @scalar("arraycontained(anyarray,anyarray)", typed=True)
-def array_contained(
-    part: Array, array: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None
-) -> bool:
-    return array_contains(array, part, argument_types=argument_types, result_type=result_type, collator=collator)
+def array_contained(part: Array, array: Array, *, argument_types: Types, collator: Collator | None = None) -> bool:
+    return array_contains(array, part, argument_types=argument_types, collator=collator)
 
 
 @scalar("arrayoverlap(anyarray,anyarray)", typed=True)
-def array_overlap(
-    left: Array, right: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None
-) -> bool:
+def array_overlap(left: Array, right: Array, *, argument_types: Types, collator: Collator | None = None) -> bool:
     key = _key(argument_types[0], collator)
     return not _keys_of(left, key).isdisjoint(_keys_of(right, key))
 
@@ -367,9 +348,7 @@ def expand_array(array: Array) -> Iterable[tuple[Any, int]]:
 
 
 @set_returning("generate_subscripts(anyarray,int4)", "generate_subscripts(anyarray,int4,bool)", typed=True)
-def generate_subscripts(
-    array: Array, dimension: int, reverse: bool = False, *, argument_types: Types, result_type: int
-) -> Iterable[int]:
+def generate_subscripts(array: Array, dimension: int, reverse: bool = False, *, argument_types: Types) -> Iterable[int]:
     size = array_length(array, dimension)
     if size is None:
         return ()

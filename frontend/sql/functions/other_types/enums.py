@@ -23,25 +23,23 @@ def _end(context: Context, oid: int, place: int) -> str:
 
 
 @scalar("enum_first(anyenum)", context=True, typed=True)
-def enum_first(context: Context, value: str | None, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def enum_first(context: Context, value: str | None, *, argument_types: tuple[int, ...]) -> str:
     return _end(context, argument_types[0], 0)
 
 
 @scalar("enum_last(anyenum)", context=True, typed=True)
-def enum_last(context: Context, value: str | None, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def enum_last(context: Context, value: str | None, *, argument_types: tuple[int, ...]) -> str:
     return _end(context, argument_types[0], -1)
 
 
 @scalar("enum_range(anyenum)", context=True, typed=True)
-def enum_range_all(
-    context: Context, value: str | None, *, argument_types: tuple[int, ...], result_type: int
-) -> list[str]:
+def enum_range_all(context: Context, value: str | None, *, argument_types: tuple[int, ...]) -> list[str]:
     return _keys(context, argument_types[0])
 
 
 @scalar("enum_range(anyenum,anyenum)", context=True, typed=True)
 def enum_range_bounds(
-    context: Context, first: str | None, last: str | None, *, argument_types: tuple[int, ...], result_type: int
+    context: Context, first: str | None, last: str | None, *, argument_types: tuple[int, ...]
 ) -> list[str]:
     return [
         key

@@ -28,8 +28,8 @@ Types = tuple[int, ...]
 def _typed(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `function` so that it receives the call's `RangeType` as its first argument."""
 
-    def call(*arguments: Any, argument_types: Types, result_type: int) -> Any:
-        return function(range_type_among((result_type, *argument_types)), *arguments)
+    def call(*arguments: Any, argument_types: Types, result_type: int = 0) -> Any:
+        return function(range_type_among((result_type, *argument_types) if result_type else argument_types), *arguments)
 
     return call
 
@@ -72,10 +72,10 @@ for _kind in RANGE_TYPES.values():
     _name, _bound, _multirange = map(type_name, (_kind.oid, _kind.subtype, _kind.multirange))
     # The numrange and nummultirange constructors also serve user-defined range types
     # (frontend/sql/binder/range_constructors.py).
-    scalar(f"{_name}({_bound},{_bound})", f"{_name}({_bound},{_bound},text)", typed=True)(_typed(construct))
+    scalar(f"{_name}({_bound},{_bound})", f"{_name}({_bound},{_bound},text)", typed="result")(_typed(construct))
     scalar(f"{_multirange}()")(tuple)
     scalar(f"{_multirange}({_name})")(_members)
-    scalar(f"{_multirange}(_{_name})", typed=True)(_typed(_multirange_of_array))
+    scalar(f"{_multirange}(_{_name})", typed="result")(_typed(_multirange_of_array))
 
 
 @scalar("int4range_canonical(int4range)", "int8range_canonical(int8range)", "daterange_canonical(daterange)")

@@ -206,7 +206,7 @@ def pg_client_encoding(context: Context) -> str:
 
 
 @scalar("pg_typeof(any)", typed=True)
-def pg_typeof(value: Any, *, argument_types: tuple[int, ...], result_type: int) -> int:
+def pg_typeof(value: Any, *, argument_types: tuple[int, ...]) -> int:
     return argument_types[0]
 
 
@@ -333,7 +333,7 @@ def datum_size(value: Any, oid: int, context: Context) -> int:
 
 
 @scalar("pg_column_size(any)", context=True, typed=True)
-def pg_column_size(context: Context, value: Any, *, argument_types: tuple[int, ...], result_type: int) -> int:
+def pg_column_size(context: Context, value: Any, *, argument_types: tuple[int, ...]) -> int:
     return datum_size(value, argument_types[0], context)
 
 

@@ -39,17 +39,17 @@ def textcat(left: str, right: str) -> str:
 
 
 @scalar("anytextcat(anynonarray,text)", context=True, typed=True)
-def anytextcat(context: Context, left: Any, right: str, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def anytextcat(context: Context, left: Any, right: str, *, argument_types: tuple[int, ...]) -> str:
     return textcat(cast_to_text(left, argument_types[0], context), right)
 
 
 @scalar("textanycat(text,anynonarray)", context=True, typed=True)
-def textanycat(context: Context, left: str, right: Any, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def textanycat(context: Context, left: str, right: Any, *, argument_types: tuple[int, ...]) -> str:
     return textcat(left, cast_to_text(right, argument_types[1], context))
 
 
 @scalar("concat(any)", context=True, typed=True)
-def concat(context: Context, *arguments: Any, argument_types: tuple[int, ...], result_type: int) -> str:
+def concat(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
     return "".join(
         output_text(value, oid, context)
         for value, oid in zip(arguments, types_for(arguments, argument_types), strict=False)
@@ -58,9 +58,7 @@ def concat(context: Context, *arguments: Any, argument_types: tuple[int, ...], r
 
 
 @scalar("concat_ws(text,any)", context=True, typed=True)
-def concat_ws(
-    context: Context, separator: str | None, *arguments: Any, argument_types: tuple[int, ...], result_type: int
-) -> str | None:
+def concat_ws(context: Context, separator: str | None, *arguments: Any, argument_types: tuple[int, ...]) -> str | None:
     if separator is None:
         return None
     types = types_for(arguments, argument_types[1:])
@@ -308,7 +306,6 @@ def array_to_string(
     null_text: str | None = None,
     *,
     argument_types: tuple[int, ...],
-    result_type: int,
 ) -> str | None:
     """Join the elements with `delimiter`. NULL elements are replaced by `null_text`, or omitted if it is None."""
     if array is None or delimiter is None:
@@ -325,7 +322,7 @@ scalar("quote_literal(text)")(quote_literal)
 
 
 @scalar("quote_literal(anyelement)", context=True, typed=True)
-def quote_any_literal(context: Context, value: Any, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def quote_any_literal(context: Context, value: Any, *, argument_types: tuple[int, ...]) -> str:
     return quote_literal(cast_to_text(value, argument_types[0], context))
 
 
@@ -335,7 +332,7 @@ def quote_nullable(text: str | None) -> str:
 
 
 @scalar("quote_nullable(anyelement)", context=True, typed=True)
-def quote_any_nullable(context: Context, value: Any, *, argument_types: tuple[int, ...], result_type: int) -> str:
+def quote_any_nullable(context: Context, value: Any, *, argument_types: tuple[int, ...]) -> str:
     return "NULL" if value is None else quote_literal(cast_to_text(value, argument_types[0], context))
 
 
@@ -395,9 +392,7 @@ def _integer_argument(value: Any, oid: int, context: Context) -> int:
 
 
 @scalar("format(text)", "format(text,any)", context=True, typed=True)
-def format_text(
-    context: Context, template: str | None, *arguments: Any, argument_types: tuple[int, ...], result_type: int
-) -> str | None:
+def format_text(context: Context, template: str | None, *arguments: Any, argument_types: tuple[int, ...]) -> str | None:
     """Implement format(): %s, %I and %L with optional positions and widths, and %% for a percent sign."""
     if template is None:
         return None

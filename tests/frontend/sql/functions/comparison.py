@@ -142,7 +142,9 @@ def ours(signature: str, arguments: Sequence[Argument], returns: str | None = No
         implementation = SET_RETURNING[signature] if proc.returns_set else SCALARS[signature]
         keywords: dict[str, Any] = {}
         if implementation.typed:
-            keywords = {"argument_types": tuple(types), "result_type": result_type}
+            keywords = {"argument_types": tuple(types)}
+        if implementation.typed == "result":
+            keywords["result_type"] = result_type
         if implementation.context:
             values.insert(0, CONTEXT)
         result = implementation.call(*values, **keywords)
@@ -240,7 +242,7 @@ def check_aggregate(
                 return _output(result_type, _run_inline(signature, parsed))
             keywords: dict[str, Any] = {}
             if implementation.typed:
-                keywords = {"argument_types": tuple(oids), "result_type": result_type}
+                keywords = {"argument_types": tuple(oids)}
             state = implementation.create(*([CONTEXT] if implementation.context else []), **keywords)
             for row in parsed:
                 state.add(*row)

@@ -147,11 +147,7 @@ def test_two_argument_statistics(connection: psycopg.Connection[Any], name: str)
 def _ordered(signature: str, values: list[Any], *direct: Any, types: tuple[int, ...] = (23,)) -> Any:
     frontend.sql.functions.load()
     implementation = AGGREGATES[signature]
-    state = (
-        implementation.create(argument_types=types, result_type=types[0])
-        if implementation.typed
-        else (implementation.create())
-    )
+    state = implementation.create(argument_types=types) if implementation.typed else (implementation.create())
     for value in values:
         state.add(value)
     return state.result(*direct)

@@ -390,7 +390,9 @@ def _calls(
             return
         keywords: dict[str, Any] = {}
         if implementation.typed:
-            keywords = {"argument_types": tuple(given), "result_type": concrete(proc.result_type)}
+            keywords = {"argument_types": tuple(given)}
+        if implementation.typed == "result":
+            keywords["result_type"] = concrete(proc.result_type)
         if getattr(implementation, "columns", False):
             keywords["columns"] = (("a", oids.INT4, -1), ("b", oids.TEXT, -1))
         yield [chance.choice(values[oid]) for oid in given], keywords
