@@ -17,6 +17,7 @@ from types import GeneratorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
+from msgspec import Struct
 
 from frontend.columnar.messages import Answer
 from frontend.columnar.store import ColumnStore, Credit, Question
@@ -81,36 +82,18 @@ def _decoder(types: tuple[int, ...]) -> Callable[[bytes], Batch]:
     return msgspec.msgpack.Decoder(list[tuple[fields]]).decode  # type: ignore[valid-type]
 
 
-class ColumnarPlan:
+class ColumnarPlan(Struct, eq=False):
     """The part of a planned query that concerns columns. Like the plan, it is shared by sessions."""
 
-    __slots__ = (
-        "_bound",
-        "_dependencies",
-        "_is_wide",
-        "_last",
-        "_measured",
-        "_pause_reason",
-        "_paused_until",
-        "_statistics",
-        "_store",
-    )
-
-    def __init__(
-        self,
-        bound: logical.BoundStatement,
-        dependencies: CatalogDependencies,
-        store: ColumnStore,
-        statistics: TableStatistics,
-    ) -> None:
-        self._bound = bound
-        self._dependencies = dependencies
-        self._store = store
-        self._statistics = statistics
-        self._last: tuple[Hashable, Split] | None = None
-        self._measured: tuple[Hashable, float, float] | None = None  # (parameters, CPU seconds, until when)
-        self._is_wide = False
-        self._paused_until, self._pause_reason = 0.0, ""
+    _bound: logical.BoundStatement
+    _dependencies: CatalogDependencies
+    _store: ColumnStore
+    _statistics: TableStatistics
+    _last: tuple[Hashable, Split] | None = None
+    _measured: tuple[Hashable, float, float] | None = None  # (parameters, CPU seconds, until when)
+    _is_wide: bool = False
+    _paused_until: float = 0.0
+    _pause_reason: str = ""
 
     def preview(self, state: ExecutionState, compiled: CompiledPlan) -> CompiledPlan:
         """Return the plan that the estimates predict, given that of the row engine."""

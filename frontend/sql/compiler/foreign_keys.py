@@ -501,9 +501,7 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
     if make is None or made_for is not index or storage != table.storage:
         columns = [key_types.part_column(part.type, part) for part in index.key]
         make = key_ranges.key_maker(prefix(table.storage, index.index_id), columns)
-        if len(_entries_makers) >= CACHED_MAX:
-            _entries_makers.clear()
-        _entries_makers[index.oid] = table.storage, index, make
+        _remember(_entries_makers, index.oid, (table.storage, index, make))
     return make
 
 
@@ -515,10 +513,8 @@ def _check_index(transaction: Transaction, context: Context, check: PendingCheck
         catalog = context.catalog
         made_for, writer = _exclusion_writers.get(check.table.oid, (None, None))
         if writer is None or made_for is not catalog:
-            if len(_exclusion_writers) >= CACHED_MAX:
-                _exclusion_writers.clear()
             writer = ChildTable(catalog, catalog.table(check.table.oid), context).writer
-            _exclusion_writers[check.table.oid] = catalog, writer
+            _remember(_exclusion_writers, check.table.oid, (catalog, writer))
         row = writer.read(transaction, check.key)
         with _acting_as(context, check.role):
             writer.exclusions[check.constraint.index].check(transaction, row, context, check.key)
@@ -717,6 +713,12 @@ _decoders: dict[int, tuple[Table, Callable[[bytes], Row]]] = {}
 """Cache by table OID, validated like `_finders`."""
 
 
+def _remember(cache: dict[Any, Any], key: object, value: object) -> None:
+    if len(cache) >= CACHED_MAX:
+        cache.clear()
+    cache[key] = value
+
+
 def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder | PartitionedFinder:
     """Return the object that looks up the rows which a foreign key references."""
     return (_table_finder if parent.partition_key is None else PartitionedFinder)(catalog, parent, constraint)
@@ -732,9 +734,7 @@ def _table_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> Pa
         or (found.index is not None and catalog.objects.get(found.index.oid) is not found.index)
     ):
         found = ParentFinder(catalog, parent, constraint)
-        if len(_finders) >= CACHED_MAX:
-            _finders.clear()
-        _finders[cached_as] = found
+        _remember(_finders, cached_as, found)
     return found
 
 
@@ -742,9 +742,7 @@ def _decoder(table: Table) -> Callable[[bytes], Row]:
     made_for, decode = _decoders.get(table.oid, (None, None))
     if decode is None or made_for is not table:
         decode = table_decoder(table.columns)
-        if len(_decoders) >= CACHED_MAX:
-            _decoders.clear()
-        _decoders[table.oid] = table, decode
+        _remember(_decoders, table.oid, (table, decode))
     return decode
 
 

@@ -407,12 +407,12 @@ class PlanCompiler:
         yield counting
         function.line(f"{instrument}.end({clock}())")
 
-    def frame_slot(self, pipe: Pipeline, initial: str = "None") -> tuple[int, str]:
-        """Allocate a variable that lasts for one execution of the plan, initialized by the source `initial`.
+    def frame_slot(self, pipe: Pipeline) -> tuple[int, str]:
+        """Allocate a variable that lasts for one execution of the plan, initially None.
 
         Return (its index in `ExecutionState.frame`, the source that accesses it in this function).
         """
-        slot = self.module.slot(initial)
+        slot = self.module.slot()
         return slot, f"{pipe.function.need('frame')}[{slot}]"
 
     # ── subquery expressions ───────────────────────────────────────────────────────────────────────────────────────

@@ -16,6 +16,8 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec import Struct
+
 from frontend.errors import SqlError
 from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Operation, Row, TriggerData
 from frontend.sql.compiler.codegen import row_bindings
@@ -63,7 +65,7 @@ def _call(state: ExecutionState, trigger: Trigger, data: TriggerData, old: Row |
         del context.firing[depth:]
 
 
-class Changes:
+class Changes(Struct, eq=False):
     """What one statement, with its WITH queries and foreign key actions, has done to a table with one operation.
 
     Attributes:
@@ -72,13 +74,10 @@ class Changes:
         last: The queued AFTER STATEMENT events that have not been superseded.
     """
 
-    __slots__ = ("is_closed", "last", "new", "old")
-
-    def __init__(self) -> None:
-        self.old: list[Row] = []
-        self.new: list[Row] = []
-        self.is_closed = False
-        self.last: Sequence[Event] = ()
+    old: list[Row] = []
+    new: list[Row] = []
+    is_closed: bool = False
+    last: Sequence[Event] = ()
 
 
 class Event:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
@@ -104,8 +104,7 @@ class SelectivityEstimator(Protocol):
         """Estimate the fraction of rows for which `condition` is TRUE."""
 
 
-@dataclass(frozen=True, slots=True)
-class Candidate:
+class Candidate(NamedTuple):
     """An access path with its cost. `answered` holds the conditions that it satisfies without a recheck."""
 
     path: AccessPath

@@ -23,6 +23,7 @@ from frontend.errors import SqlError
 from frontend.evaluation import costs
 from frontend.evaluation.large_values import SMALL_BYTES_MAX, VALUE_BYTES_MAX, Cost, ValueTooLarge, value_bytes
 from frontend.evaluation.safepoints import OPTIONAL
+from frontend.sql.binder.statement import reference
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
@@ -34,7 +35,7 @@ from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
 from frontend.sql.planner.leakproof import is_leakproof, stable_operand
 from frontend.sql.planner.negations import push_down_not
-from frontend.sql.planner.subqueries import left_join_to_anti_join, passed_on, split, subquery_to_join
+from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from storage.optimizations import ENABLED
@@ -565,7 +566,8 @@ def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Exp
     down, above = split(conditions, lambda item: _movable(item) and may_pass(item))
 
     def side(source: logical.Plan) -> logical.Plan:
-        replacements = dict(zip([column.id for column in plan.columns], map(passed_on, source.columns), strict=True))
+        pairs = zip(plan.columns, source.columns, strict=True)
+        replacements: dict[int, logical.Expression] = {column.id: reference(inner) for column, inner in pairs}
         return push(source, [walk.substitute(condition, replacements) for condition in down])
 
     return filtered(replace(plan, left=side(plan.left), right=side(plan.right)), above)

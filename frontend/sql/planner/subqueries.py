@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Literal
 
+from frontend.sql.binder.statement import reference
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
@@ -33,11 +34,6 @@ def split(
     for condition in conditions:
         (yes if test(condition) else no).append(condition)
     return yes, no
-
-
-def passed_on(column: logical.Column) -> logical.Expression:
-    """Return a reference to a column that keeps its collation."""
-    return logical.ColumnRef(type=column.type, typmod=column.typmod, collation=column.collation, id=column.id)
 
 
 def subquery_to_join(source: logical.Plan, condition: logical.Expression) -> logical.Plan | None:
@@ -88,7 +84,7 @@ def _in_join(
     if opened is None:
         return None
     right, conditions = opened
-    slots = [*quantified.operands, *map(passed_on, quantified.plan.columns)]
+    slots = [*quantified.operands, *map(reference, quantified.plan.columns)]
     comparison = walk.rewrite(
         quantified.comparison, lambda item: slots[item.slot] if isinstance(item, logical.CaseValue) else None
     )
@@ -117,7 +113,7 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
         extra = [
             column for column in right.columns if column.id in references(tuple(conditions)) and column.id not in have
         ]
-        expressions = (*plan.expressions, *map(passed_on, extra))
+        expressions = (*plan.expressions, *map(reference, extra))
         return replace(plan, columns=(*plan.columns, *extra), input=right, expressions=expressions), conditions
     if isinstance(plan, logical.Filter):
         down, correlated = split(conjuncts(plan.condition), lambda item: not references(item) & outer)
@@ -154,7 +150,7 @@ def left_join_to_anti_join(plan: logical.Join, conditions: Sequence[logical.Expr
     expressions = [
         logical.Constant(type=column.type, typmod=column.typmod, collation=column.collation, value=None)
         if column.id in right_ids
-        else passed_on(column)
+        else reference(column)
         for column in plan.columns
     ]
     unmatched = replace(plan, kind="anti", columns=plan.left.columns)

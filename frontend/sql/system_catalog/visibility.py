@@ -65,19 +65,15 @@ def with_privilege(
     return rule
 
 
-def of_owned(schema: str = "table_schema", name: str = "table_name") -> Rule:
-    """Build a rule that shows rows about relations whose owner's privileges the role has."""
+def _of_owned(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
+    """Show rows about relations whose owner's privileges the role has."""
+    at_schema, at_name = places["table_schema"], places["table_name"]
 
-    def rule(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
-        at_schema, at_name = places[schema], places[name]
+    def shown(row: Row) -> Row | None:
+        relation = _relation(context, row[at_schema], row[at_name])
+        return row if relation is not None and principal.owns(relation) else None
 
-        def shown(row: Row) -> Row | None:
-            relation = _relation(context, row[at_schema], row[at_name])
-            return row if relation is not None and principal.owns(relation) else None
-
-        return shown
-
-    return rule
+    return shown
 
 
 def about_columns(
@@ -218,15 +214,15 @@ RULES: dict[tuple[str, str], Rule] = {
     ("information_schema", "referential_constraints"): _constraints(_CHANGES),
     ("information_schema", "check_constraints"): _constraints(frozenset()),
     ("information_schema", "key_column_usage"): about_columns(),
-    ("information_schema", "constraint_column_usage"): of_owned(),
-    ("information_schema", "constraint_table_usage"): of_owned(),
-    ("information_schema", "column_column_usage"): of_owned(),
+    ("information_schema", "constraint_column_usage"): _of_owned,
+    ("information_schema", "constraint_table_usage"): _of_owned,
+    ("information_schema", "column_column_usage"): _of_owned,
     ("information_schema", "triggers"): with_privilege("event_object_schema", "event_object_table", _CHANGES),
     ("information_schema", "triggered_update_columns"): about_columns(
         "event_object_schema", "event_object_table", "event_object_column"
     ),
-    ("information_schema", "view_table_usage"): of_owned(),
-    ("information_schema", "view_column_usage"): of_owned(),
+    ("information_schema", "view_table_usage"): _of_owned,
+    ("information_schema", "view_column_usage"): _of_owned,
     ("information_schema", "sequences"): with_privilege("sequence_schema", "sequence_name", frozenset("rwU")),
     ("information_schema", "table_privileges"): _of_grants(public=True),
     ("information_schema", "column_privileges"): _of_grants(public=True),
