@@ -229,7 +229,8 @@ def test_the_cursor_of_a_change_does_not_depend_on_the_chosen_tables(
 
 
 def test_opening_a_stream_does_not_expand_nested_types(node: Node, client: psycopg.Connection[Any]) -> None:
-    client.execute("CREATE ROLE nested LOGIN; CREATE TYPE d0 AS (a int); CREATE DOMAIN d1 AS d0")
+    client.execute("CREATE ROLE nested LOGIN; GRANT CONNECT ON DATABASE postgres TO nested")
+    client.execute("CREATE TYPE d0 AS (a int); CREATE DOMAIN d1 AS d0")
     for level in (2, 3):
         attributes = ", ".join([f"a{number} d{level - 1}" for number in range(40)])
         client.execute(f"CREATE TYPE d{level} AS ({attributes})".encode())
