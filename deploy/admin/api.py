@@ -19,6 +19,7 @@ import secrets
 import socket
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 from urllib.parse import urlsplit
@@ -232,6 +233,7 @@ def database_name(cluster: str, identity: int) -> str:
     return cluster or f"directory {identity:x}"
 
 
+@dataclass(eq=False)
 class Control:
     """Server-side state of the admin API: its token and the control file. `deploy.admin.handlers` has the handlers.
 
@@ -244,46 +246,35 @@ class Control:
         ranges: Callback that returns where the ranges are. None on a node that is not a member.
     """
 
-    def __init__(
-        self,
-        replica: Replica | None,
-        directory: Path,
-        cluster: str,
-        checkpoints: Checkpoints | None,
-        retention: Retention | None,
-        position: Callable[[], int],
-        picture: Callable[[], Awaitable[msgspec.Struct]],
-        ranges: Callable[[], RangeLocations] | None = None,
-    ) -> None:
-        self.ranges = ranges
-        self.replica = replica
-        self.cluster = cluster
-        self.checkpoints = checkpoints
-        self.retention = retention
-        self.position = position
-        self.picture = picture
-        self.placer: Placer | None = None
-        self.erasure: Callable[[ErasureOrder], Awaitable[ErasureStatus]] | None = None
-        self.token = secrets.token_urlsafe(32)
-        self.is_closed = False
-        self._file = directory / FILE
+    replica: Replica | None
+    directory: Path
+    cluster: str
+    checkpoints: Checkpoints | None
+    retention: Retention | None
+    position: Callable[[], int]
+    picture: Callable[[], Awaitable[msgspec.Struct]]
+    ranges: Callable[[], RangeLocations] | None = None
+    placer: Placer | None = None
+    erasure: Callable[[ErasureOrder], Awaitable[ErasureStatus]] | None = None
+    token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
+    is_closed: bool = False
 
     def open(self, url: str, pg_host: str = "", pg_port: int = 0) -> None:
         """Write the control file, which publishes the node's addresses and the admin API's token."""
         database = database_name(self.cluster, self.replica.members.identities.own if self.replica is not None else 0)
         is_partial = self.checkpoints is not None and self.checkpoints.is_partial
         body = msgspec.json.encode(ControlFile(url, self.token, database, pg_host, pg_port, is_partial))
-        temporary = self._file.with_suffix(".new")
+        temporary = (self.directory / FILE).with_suffix(".new")
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             file.write(body)
-        os.replace(temporary, self._file)
+        os.replace(temporary, self.directory / FILE)
 
     def close(self) -> None:
         """Mark the admin API as closed and remove the control file."""
         self.is_closed = True
-        self._file.unlink(missing_ok=True)
+        (self.directory / FILE).unlink(missing_ok=True)
 
 
 @contextmanager

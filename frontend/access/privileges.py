@@ -167,16 +167,6 @@ class Principal:
         session_role: The OID of the role that acts as `role`, through SET ROLE or a definer; otherwise `role` itself.
     """
 
-    __slots__ = (
-        "_may_grow_journal",
-        "_sequences",
-        "_inherited_roles",
-        "catalog",
-        "is_superuser",
-        "role",
-        "session_role",
-    )
-
     def __init__(self, catalog: Catalog, role: int, session_role: int = 0) -> None:
         self.catalog = catalog
         self.role = role

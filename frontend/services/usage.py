@@ -150,8 +150,6 @@ class _Source:
 class _Budget:
     """A token bucket of DPUs that holds one minute's budget. Its balance is negative while the role is in debt."""
 
-    __slots__ = ("_at", "balance", "per_minute")
-
     def __init__(self, per_minute: float, now: float) -> None:
         self.per_minute = self.balance = per_minute
         self._at = now

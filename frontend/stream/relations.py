@@ -68,12 +68,6 @@ class StreamedRelation:
         masks: By attribute number, the functions that remove hidden attributes from values. See `without`.
     """
 
-    __slots__ = (
-        "ancestors", "columns", "database", "decode", "encoders", "extra_bytes", "has_unique_expression", "identity",
-        "is_full", "key_prefix", "masks", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
-        "unique_parts",
-    )  # fmt: skip
-
     def __init__(self, table: Table, catalog: Catalog) -> None:
         self.table = table
         self.oid = table.oid

@@ -100,8 +100,6 @@ class TemporaryObjects:
         store: The node-wide store that holds the temporary rows of all sessions.
     """
 
-    __slots__ = ("_has_definitions", "_is_larger", "_merged", "_objects", "_pending", "_shared", "_written", "store")
-
     def __init__(self, store: TemporaryStore) -> None:
         self.store = store
         self._objects: Objects = {}

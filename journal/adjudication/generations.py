@@ -66,10 +66,6 @@ class _Generation:
         sorted_txids: The transaction ids in ascending order. Empty until the generation is sealed.
     """
 
-    __slots__ = (
-        "ends", "keys", "keys_count", "kinds", "large", "position", "sorted_txids", "stamps", "tables", "txids",
-    )  # fmt: skip
-
     def __init__(self) -> None:
         self.tables: tuple[dict[bytes, int], dict[bytes, int], dict[bytes, int]] = ({}, {}, {})
         self.stamps: Any = [0]

@@ -38,23 +38,6 @@ class StagedTransaction:
             reduced them, and their size.
     """
 
-    __slots__ = (
-        "_load",
-        "_locks",
-        "_touches",
-        "_with_locks",
-        "bytes_count",
-        "indices",
-        "keys",
-        "keys_count",
-        "relations",
-        "replay_from",
-        "sent_at",
-        "summaries",
-        "summaries_bytes",
-        "txid",
-    )
-
     def __init__(self, txid: int, load: FragmentLoader) -> None:
         self.txid = txid
         self.sent_at = 0

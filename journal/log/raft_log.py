@@ -98,10 +98,6 @@ class _Segment:
     `end` is the offset at which the written records end, and `zeroed` is where the zeros written after them end.
     """
 
-    __slots__ = (
-        "end", "file", "first_index", "kinds", "lengths", "offsets", "path", "sequence", "size", "terms", "zeroed"
-    )  # fmt: skip
-
     def __init__(self, sequence: int, path: str, file: DiskFile, size: int, first_index: int) -> None:
         self.sequence = sequence
         self.path = path

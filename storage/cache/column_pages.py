@@ -108,21 +108,6 @@ class ColumnScan:
         resume: A `low` with which a new scan would return the rows that this one has not returned yet.
     """
 
-    __slots__ = (
-        "_added",
-        "_at",
-        "_high",
-        "_pages",
-        "_places",
-        "_rest",
-        "_store",
-        "done",
-        "fetched_bytes",
-        "resume",
-        "snapshot",
-        "table",
-    )
-
     def __init__(
         self,
         store: CachedStore,
@@ -264,8 +249,6 @@ class ColumnScan:
 
 class ReadAhead:
     """Background prefetch: caches the rest of the tables whose scans continued in a forked worker."""
-
-    __slots__ = ("_scan", "_store")
 
     def __init__(self, store: CachedStore) -> None:
         self._store = store

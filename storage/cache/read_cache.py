@@ -115,11 +115,6 @@ class ReadCache:
         left: Column scans that may have continued in a forked worker (see `storage.cache.column_pages.ReadAhead`).
     """
 
-    __slots__ = (
-        "_asked", "_bytes", "_freed", "_places", "_tables", "begun", "bytes_max", "column_bytes", "column_bytes_max",
-        "is_worker", "left",
-    )  # fmt: skip
-
     def __init__(self, bytes_max: int = 0, column_bytes_max: int = 0) -> None:
         self.bytes_max = bytes_max
         self.column_bytes_max = column_bytes_max

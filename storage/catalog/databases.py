@@ -46,8 +46,6 @@ class Catalogs:
         version: Version of the newest object in any database, as in `Catalog.version`.
     """
 
-    __slots__ = ("by_database", "version")
-
     def __init__(self, by_database: dict[int, Catalog], version: int) -> None:
         self.by_database = by_database
         self.version = version

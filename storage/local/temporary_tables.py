@@ -46,8 +46,6 @@ class TemporaryRows:
         sizes: Bytes in the keys and values, by the key prefix of the rows or of an index.
     """
 
-    __slots__ = ("keys", "rows", "sizes")
-
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
         self.keys = SortedList()

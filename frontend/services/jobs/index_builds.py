@@ -139,11 +139,6 @@ class _Validation(NamedTuple):
 class _Work:
     """The state of a job that this node is running."""
 
-    __slots__ = (
-        "batch_rows_max", "entries", "index", "is_cancelled", "is_computing", "is_parked", "made_for", "meter",
-        "step", "steps", "transaction", "validation",
-    )  # fmt: skip
-
     def __init__(self, index: int) -> None:
         self.index = index
         self.steps: Steps

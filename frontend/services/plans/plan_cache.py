@@ -89,30 +89,6 @@ class PlannedStatement:
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
     """
 
-    __slots__ = (
-        "_descriptions",
-        "bound",
-        "changes_shared",
-        "choose",
-        "columnar",
-        "columns",
-        "compiled",
-        "dependencies",
-        "nextval_sequences",
-        "uses_sequences",
-        "has_side_effects",
-        "parameters",
-        "refusal",
-        "relations",
-        "returns_rows",
-        "scope",
-        "skips",
-        "tag",
-        "text_formats",
-        "tries",
-        "writes",
-    )
-
     def __init__(
         self,
         bound: BoundStatement,

@@ -47,8 +47,6 @@ DEPTH_MAX = 3
 class _Variant:
     """A compiled plan, the probe outcomes it was planned for, and the probes that may lead to a better plan."""
 
-    __slots__ = ("bound", "compiled", "dependencies", "depth", "is_costly", "is_remote", "outcomes", "probes", "tests")
-
     def __init__(
         self,
         bound: logical.BoundStatement,

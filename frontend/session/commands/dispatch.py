@@ -287,7 +287,7 @@ def _prepare(client: Client, node: ast.Prepare, arguments: Arguments) -> Command
     if client.block.must_plan_again:
         client.block.advance_snapshot()
     declared = [client.services.planner.resolve_type(client.context, type_name)[0] for type_name in node.types]
-    prepared = PreparedStatement(node.name, client.current_sql, node.statement, declared, postgres_now(), True)
+    prepared = PreparedStatement(node.name, client.current_sql, node.statement, tuple(declared), postgres_now(), True)
     client.statements.plan_first(prepared)
     client.statements.by_name[node.name] = prepared
     return CommandResult("PREPARE")

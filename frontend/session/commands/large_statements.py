@@ -36,7 +36,7 @@ def prepare(client: Client, name: str, sql: str, parameter_types: Sequence[int])
     A utility statement has no plan, so the caller prepares it normally.
     """
     client.limits.begin_statement()
-    statement = PreparedStatement(name, sql, LONG, parameter_types, 0 if not name else postgres_now(), False)
+    statement = PreparedStatement(name, sql, LONG, tuple(parameter_types), 0 if not name else postgres_now())
 
     def make() -> PlannedStatement | None:
         made = client.statements.prepare(name, sql, parameter_types, in_worker=True)

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
 from frontend.services.plans.bulk_values import find_values, parameter_rows, plan_prepared
@@ -52,7 +54,7 @@ LONG: Final = ast.Select()
 """
 
 
-class PreparedStatement:
+class PreparedStatement(msgspec.Struct, eq=False):
     """A statement created by Parse or PREPARE. Its plan is looked up again whenever the catalog changes.
 
     Attributes:
@@ -68,33 +70,19 @@ class PreparedStatement:
         described_columns: For an AS OF query, (type, name) of each column reported by Describe; None before Describe.
     """
 
-    __slots__ = (
-        "declared", "described_columns", "from_sql", "lacks_comments", "lists", "name", "node", "parameters",
-        "planned", "prepared_us", "sql", "validity", "values",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        name: str,
-        sql: str,
-        node: ast.Statement | None,
-        declared: Sequence[int],
-        prepared_us: int,
-        from_sql: bool,
-    ) -> None:
-        self.name = name
-        self.sql = sql
-        self.node = node
-        self.lacks_comments = False
-        self.declared = tuple(declared)
-        self.parameters: tuple[int, ...] = ()
-        self.planned: PlannedStatement | None = None
-        self.validity: Hashable = None
-        self.prepared_us = prepared_us
-        self.from_sql = from_sql
-        self.described_columns: list[tuple[int, str]] | None = None
-        self.values: LongValues | None = None
-        self.lists: ParameterLists | None = None
+    name: str
+    sql: str
+    node: ast.Statement | None
+    declared: tuple[int, ...]
+    prepared_us: int
+    from_sql: bool = False
+    lacks_comments: bool = False
+    parameters: tuple[int, ...] = ()
+    planned: PlannedStatement | None = None
+    validity: Hashable = None
+    described_columns: list[tuple[int, str]] | None = None
+    values: LongValues | None = None
+    lists: ParameterLists | None = None
 
 
 class Statements:
@@ -153,7 +141,7 @@ class Statements:
         for oid in parameter_types:
             if oid and not self._planner.is_type(self._context, oid):
                 raise SqlError("XX000", f"cache lookup failed for type {oid}")
-        statement = PreparedStatement(name, sql, node, parameter_types, 0 if not name else postgres_now(), False)
+        statement = PreparedStatement(name, sql, node, tuple(parameter_types), 0 if not name else postgres_now())
         if node is not None and self._block.state is FAILED and not ast.is_transaction_exit(node):
             raise in_failed_transaction()
         self.plan_first(statement)
@@ -165,7 +153,7 @@ class Statements:
         """Prepare a statement with a long VALUES list or IN lists. Return None if the text is not of that form."""
         if self._block.state is FAILED:
             return None
-        statement = PreparedStatement(name, sql, _TEMPLATE, parameter_types, 0 if not name else postgres_now(), False)
+        statement = PreparedStatement(name, sql, _TEMPLATE, tuple(parameter_types), 0 if not name else postgres_now())
         statement.validity = self._context.scope()  # read first, because the schema may change meanwhile
         if (cached := self._planner.cached_lists(self._context, sql, parameter_types)) is not None:
             statement.planned, (statement.lists, _, statement.parameters) = cached

@@ -34,17 +34,6 @@ class TransactionModes:
         is_rollback_only: The session's transactions can write, but never commit or take locks, and stay in memory.
     """
 
-    __slots__ = (
-        "_block",
-        "_defaults",
-        "_settings",
-        "as_of",
-        "is_rollback_only",
-        "read_committed",
-        "read_only",
-        "serializable",
-    )
-
     def __init__(self, block: Block, settings: Settings) -> None:
         self._block = block
         self._settings = settings

@@ -367,55 +367,41 @@ def make_join(kind: str, left: logical.Plan, right: logical.Plan, condition: log
     )
 
 
-class ScopeColumn:
+class ScopeColumn(msgspec.Struct, eq=False):
     """A column in scope: either a table attribute, created on first use, or an expression such as a USING column.
 
     If `privileges` is given, the column belongs to a relation and referencing it requires SELECT on its attribute.
     """
 
-    __slots__ = ("_attribute", "_expression", "_privileges", "_source", "name", "type", "typmod")
-
-    def __init__(
-        self,
-        name: str,
-        type_oid: int,
-        typmod: int,
-        source: TableSource | VirtualSource | FunctionSource | None = None,
-        attribute: int = 0,
-        expression: logical.Expression | None = None,
-        privileges: RequiredPrivileges | None = None,
-    ) -> None:
-        self.name = name
-        self.type = type_oid
-        self.typmod = typmod
-        self._source = source
-        self._attribute = attribute
-        self._expression = expression
-        self._privileges = privileges
+    name: str
+    type: int
+    typmod: int
+    source: TableSource | VirtualSource | FunctionSource | None = None
+    attribute: int = 0
+    expression: logical.Expression | None = None
+    privileges: RequiredPrivileges | None = None
 
     def reference(self, position: int = 0) -> logical.Expression:
         """Return the column's value at text position `position`, and require the SELECT privilege on it."""
-        if self._privileges is not None:
-            self._privileges.select(self._attribute)
+        if self.privileges is not None:
+            self.privileges.select(self.attribute)
         return self.value(position)
 
     def value(self, position: int = 0) -> logical.Expression:
         """Return the column's value for an implicit use, which requires no privilege."""
-        if self._source is not None:
-            return reference(self._source.use(self._attribute), position)
-        assert self._expression is not None
-        return replace(self._expression, position=position) if position else self._expression
+        if self.source is not None:
+            return reference(self.source.use(self.attribute), position)
+        assert self.expression is not None
+        return replace(self.expression, position=position) if position else self.expression
 
     @property
     def relation_oid(self) -> int:
         """Return the OID of the relation whose privileges protect the column, or 0."""
-        return 0 if self._privileges is None else self._privileges.relation.oid
+        return 0 if self.privileges is None else self.privileges.relation.oid
 
     def renamed(self, name: str) -> ScopeColumn:
         """Return a copy of the column with another name."""
-        return ScopeColumn(
-            name, self.type, self.typmod, self._source, self._attribute, self._expression, self._privileges
-        )
+        return msgspec.structs.replace(self, name=name)
 
 
 class NamespaceItem(msgspec.Struct, eq=False):

@@ -191,12 +191,6 @@ class SequenceState:
         definition: The sequence's catalog record, as seen by the session that used the sequence last.
     """
 
-    __slots__ = (
-        "_allocator", "_before_run", "_began", "_block_count", "_has_ended", "_in_flight", "_in_run", "_is_called",
-        "_known_through", "_last", "_left", "_next", "_own_ts", "_refused", "_row_ts", "_spare", "_stored", "_view",
-        "_waiting", "definition", "key",
-    )  # fmt: skip
-
     def __init__(self, definition: Sequence, allocator: SequenceAllocator) -> None:
         self.definition = definition
         self.key = state_key(definition.oid, definition.generation)

@@ -123,20 +123,6 @@ class Expression:
         width_max: The maximum length of a match in characters, or None if it is unbounded.
     """
 
-    __slots__ = (
-        "_beyond_ascii",
-        "_finds_by_re_up_to",
-        "_groups_ending_empty",
-        "_matches_by_re_up_to",
-        "_search",
-        "_source",
-        "_weight",
-        "compiled",
-        "groups",
-        "mode",
-        "width_max",
-    )
-
     def __init__(
         self,
         source: str,
