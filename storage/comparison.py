@@ -17,6 +17,7 @@ from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import owned_prefixes
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
 from storage.mvcc.row_counts import record_key
+from storage.store import all_pairs
 from storage.view import StorageView
 
 _FIRST_USER_STORAGE = struct.pack(">I", FIRST_USER_STORAGE_ID)
@@ -120,10 +121,7 @@ def miscounts(view: StorageView, scanned: StorageView) -> list[Difference]:
 def _count_bytes(view: StorageView, prefix: bytes) -> int:
     """Add up the keys and values of the live rows or index entries with a key prefix, by scanning them."""
     scan = view.store.dedicated_scan(prefix, keys.successor(prefix), view.snapshot)
-    size = 0
-    while not scan.done:
-        size += sum([len(key) + len(value) for key, value in scan.fetch(1024)])
-    return size
+    return sum(len(key) + len(value) for key, value in all_pairs(scan))
 
 
 def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, bytes] | None:

@@ -346,8 +346,7 @@ class Catalog:
     @property
     def databases(self) -> Iterable[Database]:
         """Return all databases of the cluster, ordered by OID."""
-        found = [item for item in self.objects.values() if isinstance(item, Database)]
-        return sorted(found, key=lambda database: database.oid)
+        return sorted(self.all_of(Database), key=lambda database: database.oid)
 
     def database_named(self, name: str) -> Database | None:
         """Return the database with this name, or None."""

@@ -70,9 +70,7 @@ class Catalogs:
     def tables(self) -> Iterator[Table]:
         """Yield the tables of all databases."""
         for catalog in self.by_database.values():
-            for item in catalog.objects.values():
-                if isinstance(item, Table):
-                    yield item
+            yield from catalog.all_of(Table)
 
     def replace(self, changed: Changes, version: int) -> Catalogs:
         """Return new catalogs with the `changed` objects added, replaced or (if None) removed.

@@ -245,5 +245,5 @@ def prefixes_of(catalog: Catalog, table: Table) -> Iterator[bytes]:
 
 def database_bytes(catalog: Catalog, sizes: Sizes) -> int:
     """Return the total size of a database's tables, materialized views and indexes."""
-    tables = [item for item in catalog.objects.values() if isinstance(item, Table)]
+    tables = catalog.all_of(Table)
     return sum([sizes.get(prefix, 0) for table in tables for prefix in prefixes_of(catalog, table)])

@@ -42,7 +42,7 @@ class TableSizes:
     def row_writes_in(self, catalog: Catalog) -> RowWrites:
         """Return a database's row writes since the storage view was opened, including those to dropped tables."""
         self._written_database()
-        storages = [item.storage for item in catalog.objects.values() if isinstance(item, Table)]
+        storages = [item.storage for item in catalog.all_of(Table)]
         return self._row_counts.writes_in(catalog.database_oid, storages)
 
     def rows_at(self, storage: int, snapshot: int) -> int | None:

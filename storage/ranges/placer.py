@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from storage.catalog.objects import Table
@@ -219,19 +220,18 @@ class Placer:
         return bool(writes) or any(replica.state == "building" for each in wanted.ranges for replica in each.replicas)
 
     async def _commit(self, writes: list[Write], snapshot: int, locked: tuple[bytes, ...]) -> Verdict:
-        decided: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
         written = {key for key, _, _ in writes}
         locks = [(key, int(LockStrength.EXCLUSIVE)) for key in locked if key not in written]
-        self._propose(Proposal(self._next_transaction_id(), snapshot, sorted(writes), locks), decided.set_result)
-        return await asyncio.shield(decided)
+        proposal = Proposal(self._next_transaction_id(), snapshot, sorted(writes), locks)
+        return await result_of(lambda done: self._propose(proposal, done))
 
 
 def _relation_names(catalogs: Catalogs) -> dict[bytes, str]:
     """Return the qualified name of each table and index, by key prefix."""
     names = {}
     for catalog in catalogs.by_database.values():
-        for table in catalog.objects.values():
-            if isinstance(table, Table) and (schema := catalog.objects.get(table.schema)) is not None:
+        for table in catalog.all_of(Table):
+            if (schema := catalog.objects.get(table.schema)) is not None:
                 parts = {each: index.name for index in catalog.indexes_of(table) for each in index.index_ids}
                 for index_id, name in {**parts, 0: table.name}.items():
                     names[keys.prefix(table.storage, index_id)] = f"{catalog.database.name}.{schema.name}.{name}"

@@ -22,6 +22,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import range_name as range_name
 from storage.encoding.messages import RANGES_STORAGE_ID
 from storage.mvcc.store import VersionedStore
+from storage.store import all_pairs
 
 FIRST_KEY = keys.prefix(FIRST_USER_STORAGE_ID, 0)[:4]
 """The lowest key of any table. The keys below it are *system keys*, which every node has in its own storage view."""
@@ -137,8 +138,4 @@ def changes_map(events: Sequence[Event]) -> bool:
 
 
 def _values(store: VersionedStore, prefix: bytes, snapshot: int) -> list[bytes]:
-    scan = store.scan(prefix, keys.successor(prefix), snapshot)
-    values: list[bytes] = []
-    while not scan.done:
-        values += [value for _, value in scan.fetch(1024)]
-    return values
+    return [value for _, value in all_pairs(store.scan(prefix, keys.successor(prefix), snapshot))]

@@ -30,9 +30,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
-from journal.event import Event, Proposal, Verdict, WriteKind
+from journal.event import Event, Proposal, WriteKind
 from journal.raft.transport import RECORD_FORMAT
 from journal.remote.channel import Endpoint
 from journal.remote.client import EventsUnavailable, JournalClient
@@ -415,9 +416,8 @@ class StorageNode:
         client, view = self._client, replica.view
         position, commit_ts, _ = view.frontier
         if position > client.frontier.position:  # this node's member may be behind
-            confirmed: asyncio.Future[Verdict | None] = self._lifetime.loop.create_future()
-            client.barrier(confirmed.set_result)
-            if (refusal := await asyncio.shield(confirmed)) is not None:
+            refusal = await result_of(client.barrier)
+            if refusal is not None:
                 raise ConnectionError(refusal.reason)
         found = await client.commit_ts(position) if 0 < position <= client.frontier.position else 0
         if found is None:
