@@ -39,6 +39,7 @@ from frontend.stream.tail import STEP_SECONDS, JournalTailer
 from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
+from journal.callbacks import result_of
 from journal.errors import NodeFatal
 from storage import waiting
 from storage.before_images import HistoryRemoved
@@ -126,11 +127,7 @@ class StreamEndpoint:
         Otherwise the node might not recognize a role or a cursor that came from another node.
         """
         reads = self.services.backend.reads
-        if not reads.waits:
-            return True
-        answered: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        reads.barrier(lambda error: None if answered.done() else answered.set_result(error is None))
-        return await answered
+        return not reads.waits or await result_of(reads.barrier) is None
 
     def _require_capacity(self) -> None:
         if self._is_draining:
@@ -273,9 +270,7 @@ class Stream:
         return writer.response
 
     def _refusal_in_region(self) -> Awaitable[SqlError | None]:
-        checked: asyncio.Future[SqlError | None] = asyncio.get_running_loop().create_future()
-        check_in_region(self._services, self, self._startup, checked.set_result, is_stream=True)
-        return asyncio.shield(checked)
+        return result_of(lambda done: check_in_region(self._services, self, self._startup, done, is_stream=True))
 
     async def _close_response(self, request: web.Request, work: asyncio.Task[None]) -> None:
         error = self._error if work.cancelled() else work.exception()

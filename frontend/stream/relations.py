@@ -154,8 +154,8 @@ class Relations:
         known = before.by_oid if before is not None else {}
         self.by_oid: dict[int, StreamedRelation] = {}
         for catalog in catalogs.by_database.values():
-            for item in catalog.objects.values():
-                if isinstance(item, Table) and not isinstance(item, MaterializedView):
+            for item in catalog.all_of(Table):
+                if not isinstance(item, MaterializedView):
                     old = known.get(item.oid)
                     is_same = (
                         old is not None

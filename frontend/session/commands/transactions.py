@@ -197,8 +197,8 @@ def _constraint_oids(client: Client, name: ast.RelationName, deferred: bool) -> 
             raise SqlError("3F000", f'schema "{name.schema}" does not exist')
         found = [
             constraint
-            for item in catalog.objects.values()
-            if isinstance(item, Table) and schema is not None and item.schema == schema.oid
+            for item in catalog.all_of(Table)
+            if schema is not None and item.schema == schema.oid
             for constraint in item.all_constraints
             if constraint.name == name.name
         ]
@@ -206,7 +206,7 @@ def _constraint_oids(client: Client, name: ast.RelationName, deferred: bool) -> 
             raise SqlError("42809", f'constraint "{name.name}" is not deferrable')
         if found:
             oids = [constraint.oid for constraint in found]
-            partitions = [item for item in catalog.objects.values() if isinstance(item, Table) and item.parent]
+            partitions = [item for item in catalog.all_of(Table) if item.parent]
             level = set(oids)
             while level := {each.oid for item in partitions for each in item.all_constraints if each.parent in level}:
                 oids += level  # the copies in partitions

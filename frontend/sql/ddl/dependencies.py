@@ -439,9 +439,8 @@ class Removal:
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
         name = self.catalog.objects[extension].name
-        for other in self.catalog.objects.values():
-            for part in other.key if isinstance(other, Index) else ():
-                assert isinstance(other, Index)
+        for other in self.catalog.all_of(Index):
+            for part in other.key:
                 is_extended = name == f"btree_{other.method}" and needs_btree_class(part.type, other.method)
                 if part.operator_class in EXTENSIONS[name].operator_classes if part.operator_class else is_extended:
                     yield other.oid, part.type
@@ -461,8 +460,8 @@ class Removal:
 
     def _row_type_users(self, relation: Table | View) -> Iterator[DropTarget]:
         yield from users_of(self.catalog, relation.type) if relation.type else ()
-        for other in self.catalog.objects.values():
-            if isinstance(other, Table) and other.oid != relation.oid:
+        for other in self.catalog.all_of(Table):
+            if other.oid != relation.oid:
                 for column in other.columns:
                     if not column.dropped and column.type in (relation.type, relation.array_type) and relation.type:
                         yield DropTarget("column", other.oid, column.number)

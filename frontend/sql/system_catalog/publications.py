@@ -106,7 +106,7 @@ def needed_columns(catalog: Catalog, entry: PublishedRelation) -> set[int]:
 
 def published_tables(catalog: Catalog, publication: Publication) -> list[Table]:
     """Return the publication's tables: first those that it names, then those in its schemas."""
-    every = [item for item in catalog.objects.values() if isinstance(item, Table) and is_publishable(item)]
+    every = [item for item in catalog.all_of(Table) if is_publishable(item)]
     named = [each for entry in publication.tables for each in subtree(catalog, catalog.table(entry.table))]
     ordered = {table.oid: table for table in (*named, *every)}
     return [table for table in ordered.values() if len(published_as(catalog, publication, table)) == 1]

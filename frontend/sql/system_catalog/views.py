@@ -25,8 +25,8 @@ def _name_and_owner(catalog: Catalog, item: Table | View | Sequence) -> Row:
 @rows_of("pg_catalog", "pg_tables")
 def _pg_tables(context: Context) -> Iterator[Row]:
     catalog = context.catalog
-    for item in catalog.objects.values():
-        if isinstance(item, Table) and not isinstance(item, MaterializedView):
+    for item in catalog.all_of(Table):
+        if not isinstance(item, MaterializedView):
             foreign = bool(item.referenced_by) or any(constraint.kind == "f" for constraint in item.constraints)
             has_triggers = foreign or bool(item.triggers)
             yield (*_name_and_owner(catalog, item), None, bool(item.indexes), False, has_triggers, item.row_security)

@@ -130,9 +130,8 @@ def _constraints(letters: frozenset[str]) -> Rule:
         at_schema, at_name = places["constraint_schema"], places["constraint_name"]
         hidden = {
             (context.catalog.objects[table.schema].name, name)
-            for table in context.catalog.objects.values()
-            if isinstance(table, Table)
-            and not (_has_any(principal, table, letters) if letters else principal.owns(table))
+            for table in context.catalog.all_of(Table)
+            if not (_has_any(principal, table, letters) if letters else principal.owns(table))
             for name in _constraint_names(table)
         }
 

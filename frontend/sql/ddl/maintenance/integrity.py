@@ -118,8 +118,8 @@ def key_text(view: Tables, key: bytes, value: bytes | None) -> str:
     functions.load()
     storage, index_id = int.from_bytes(key[:4]), int.from_bytes(key[4 : keys.PREFIX_LENGTH])
     for catalog in view.catalogs.by_database.values():
-        for table in catalog.objects.values():
-            if isinstance(table, Table) and table.storage == storage:
+        for table in catalog.all_of(Table):
+            if table.storage == storage:
                 name = f"{_qualified(catalog, table)} in database {catalog.database.name}"
                 if value and not index_id:
                     try:

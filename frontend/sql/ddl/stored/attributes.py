@@ -39,8 +39,8 @@ def refresh_column_fields(environment: DdlEnvironment) -> None:
                     draft.put(msgspec.structs.replace(item, attributes=attributes))
                     changed = True
     types = Types(draft.catalog)
-    for table in list(draft.catalog.objects.values()):
-        if isinstance(table, Table) and any(column.fields for column in table.columns):
+    for table in draft.catalog.all_of(Table):
+        if any(column.fields for column in table.columns):
             pairs = zip(table.columns, _with_fields(types, table.columns), strict=True)
             columns = tuple([new if _keeps_types(old.fields, new.fields) else old for old, new in pairs])
             draft.put(msgspec.structs.replace(table, columns=columns))

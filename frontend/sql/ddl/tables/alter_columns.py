@@ -432,8 +432,8 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
     for routine in draft.catalog.all_members(Routine):
         if (oid, column.number) in routine.column_uses:
             raise refusal("by a function or procedure", describe_relation(environment, routine))
-    for reader in draft.catalog.objects.values():
-        for policy in reader.policies if isinstance(reader, Table) else ():
+    for reader in draft.catalog.all_of(Table):
+        for policy in reader.policies:
             if (oid, column.number) in policy.column_uses:
                 raise refusal("in a policy definition", f"policy {policy.name} on table {reader.name}")
     for trigger in table.triggers:

@@ -224,14 +224,13 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
             is_of_domain(field.type) or has_inside(field) for field in column.fields
         )
 
-    for table in list(catalog.objects.values()):
-        if isinstance(table, Table):
-            for column in table.columns:
-                if not column.dropped and has_inside(column):
-                    used = f"{table.name}.{column.name}"
-                    raise SqlError("0A000", f'cannot alter type "{domain.name}" because column "{used}" uses it')
-                if not column.dropped and is_of_domain(column.type):
-                    yield table, column
+    for table in catalog.all_of(Table):
+        for column in table.columns:
+            if not column.dropped and has_inside(column):
+                used = f"{table.name}.{column.name}"
+                raise SqlError("0A000", f'cannot alter type "{domain.name}" because column "{used}" uses it')
+            if not column.dropped and is_of_domain(column.type):
+                yield table, column
 
 
 def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | None) -> Work:

@@ -62,7 +62,7 @@ def _require_no_build(environment: DdlEnvironment, item: TextSearchObject) -> No
     A writer that does not see a row's entry list yet computes the entries, and must get the same ones as the job.
     """
     catalog = environment.draft.catalog
-    for index in [each for each in catalog.objects.values() if isinstance(each, Index) and each.has_entry_lists]:
+    for index in [each for each in catalog.all_of(Index) if each.has_entry_lists]:
         if index.immediate and not index.valid and catalog.table(index.table).partition_key is None:
             raise SqlError("55006", f'cannot alter "{item.name}" while index "{index.name}" is being built')
 
