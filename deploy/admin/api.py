@@ -136,18 +136,14 @@ class LentCheckpoint(msgspec.Struct):
     path: str
 
 
-class PositionOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Request for the journal's current position. The event log files may reach it slightly later."""
+class Inquiry(msgspec.Struct, forbid_unknown_fields=True):
+    """A request without parameters: for the node's position, its state, or the locations of the ranges."""
 
 
 class Position(msgspec.Struct):
     """Response with the position of the last applied event."""
 
     position: int
-
-
-class RangesOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Request for the `RangeLocations`."""
 
 
 class RangeLocation(msgspec.Struct):
@@ -213,10 +209,6 @@ class ErasureStatus(msgspec.Struct):
     slots: list[str]
     backups: list[str]
     remarks: list[str]
-
-
-class PictureOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Request for the node's diagnostic state (`deploy.debug.node_state`)."""
 
 
 class ControlAnswer(msgspec.Struct):
@@ -311,7 +303,7 @@ def send_admin_request(directory: Path, order: MemberOrder | LeaderOrder | Reten
         ControlError: The request was rejected, or no node is running.
     """
     path = {MemberOrder: "member", LeaderOrder: "leader", RetentionOrder: "retention", DrainOrder: "drain"}[type(order)]
-    with _post(directory, read_control_file(directory), path, order, SECONDS_MAX + 5):
+    with _post(directory, path, order, SECONDS_MAX + 5):
         pass
 
 
@@ -325,29 +317,26 @@ def borrow_checkpoint(directory: Path, *, oldest: bool = False) -> Iterator[Path
     Raises:
         ControlError: The request was rejected, or no node is running.
     """
-    file = read_control_file(directory)
-    with _post(
-        directory, file, "checkpoint", CheckpointOrder(oldest, file.is_partial), CHECKPOINT_SECONDS_MAX
-    ) as response:
+    order = CheckpointOrder(oldest, read_control_file(directory).is_partial)
+    with _post(directory, "checkpoint", order, CHECKPOINT_SECONDS_MAX) as response:
         yield Path(msgspec.json.decode(response.readline(), type=LentCheckpoint).path)
 
 
 def fetch_position(directory: Path) -> int:
     """Return the journal position of the node running in `directory`. Raise ControlError if there is none."""
-    file = read_control_file(directory)
-    with _post(directory, file, "position", PositionOrder(), SECONDS_MAX) as response:
+    with _post(directory, "position", Inquiry(), SECONDS_MAX) as response:
         return msgspec.json.decode(response.read(), type=Position).position
 
 
 def fetch_range_locations(directory: Path) -> RangeLocations:
     """Return the ranges according to the member running in `directory`. Raise ControlError if there is none."""
-    with _post(directory, read_control_file(directory), "ranges", RangesOrder(), SECONDS_MAX) as response:
+    with _post(directory, "ranges", Inquiry(), SECONDS_MAX) as response:
         return msgspec.json.decode(response.read(), type=RangeLocations)
 
 
 def send_erasure_request(directory: Path, order: ErasureOrder) -> ErasureStatus:
     """Send the request to the member running in `directory`. Raise ControlError if it is rejected, or there is none."""
-    with _post(directory, read_control_file(directory), "erasure", order, SECONDS_MAX + 5) as response:
+    with _post(directory, "erasure", order, SECONDS_MAX + 5) as response:
         return msgspec.json.decode(response.read(), type=ErasureStatus)
 
 
@@ -356,8 +345,7 @@ def fetch_node_state(directory: Path) -> bytes:
 
     Raise ControlError if no node is running there.
     """
-    file = read_control_file(directory)
-    with _post(directory, file, "picture", PictureOrder(), SECONDS_MAX) as response:
+    with _post(directory, "picture", Inquiry(), SECONDS_MAX) as response:
         return response.read()
 
 
@@ -372,13 +360,12 @@ def read_control_file(directory: Path) -> ControlFile:
 
 
 @contextmanager
-def _post(
-    directory: Path, file: ControlFile, path: str, order: msgspec.Struct, seconds_max: float
-) -> Iterator[HTTPResponse]:
+def _post(directory: Path, path: str, order: msgspec.Struct, seconds_max: float) -> Iterator[HTTPResponse]:
     """Send an admin request and yield the HTTP response. Raise ControlError if the request fails."""
     # Imported lazily: nodes load this module only to receive requests.
     from http.client import HTTPConnection, HTTPException
 
+    file = read_control_file(directory)
     headers = {"Authorization": f"Bearer {file.token}", "Content-Type": "application/json"}
     is_unix = file.url.startswith("/")
     with ExitStack() as stack:

@@ -24,13 +24,11 @@ from deploy.admin.api import (
     ControlError,
     DrainOrder,
     ErasureOrder,
+    Inquiry,
     LeaderOrder,
     LentCheckpoint,
     MemberOrder,
-    PictureOrder,
     Position,
-    PositionOrder,
-    RangesOrder,
     RetentionOrder,
 )
 from deploy.data.checkpoints import CheckpointRefused
@@ -46,18 +44,7 @@ ALONE = "this node is not a member of a cluster"
 NO_JOURNAL = "gateways and storage nodes are not members; run this command on a member's host"
 _LENT_POLL_SECONDS = 0.2
 
-Order = TypeVar(
-    "Order",
-    MemberOrder,
-    LeaderOrder,
-    CheckpointOrder,
-    PositionOrder,
-    PictureOrder,
-    RetentionOrder,
-    DrainOrder,
-    RangesOrder,
-    ErasureOrder,
-)
+Order = TypeVar("Order", bound=msgspec.Struct)
 
 
 class AdminHandlers:
@@ -142,15 +129,15 @@ class AdminHandlers:
             return _answer(str(error))
 
     async def _position(self, request: web.Request) -> web.Response:
-        await self._decode_request(request, PositionOrder)
+        await self._decode_request(request, Inquiry)
         return web.Response(body=msgspec.json.encode(Position(self._control.position())))
 
     async def _picture(self, request: web.Request) -> web.Response:
-        await self._decode_request(request, PictureOrder)
+        await self._decode_request(request, Inquiry)
         return web.Response(body=msgspec.json.encode(await self._control.picture()))
 
     async def _ranges(self, request: web.Request) -> web.Response:
-        await self._decode_request(request, RangesOrder)
+        await self._decode_request(request, Inquiry)
         if self._control.ranges is None:
             return _answer(NO_JOURNAL)
         return web.Response(body=msgspec.json.encode(self._control.ranges()))

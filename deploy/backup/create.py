@@ -148,11 +148,7 @@ class BackupWriter:
             self._is_known = False
             return
         if mark is None:
-            put_json(
-                self._target,
-                MARK,
-                Mark(FORMAT, database, self._target.recipients, self._reader.timelines()).with_checksum(),
-            )
+            _put_mark(self._target, Mark(FORMAT, database, self._target.recipients, self._reader.timelines()))
         elif mark.database != database:
             raise OtherHistory(
                 f"{self._target} holds the backup of {mark.database!r}, but this database is {database!r}: it needs a "
@@ -191,14 +187,14 @@ class BackupWriter:
         if mark.recipients:
             target.recipients = mark.recipients
         elif target.recipients:
-            put_json(target, MARK, msgspec.structs.replace(mark, recipients=target.recipients).with_checksum())
+            _put_mark(target, msgspec.structs.replace(mark, recipients=target.recipients))
         elif any(item.name.endswith(SUFFIX) for item in items):
             raise OtherRecipients(
                 f"{target} is encrypted, but does not record its keys yet: give them once with --encrypt-to"
             )
         elif uri := kms_key_of(self._directory):
             recipients = (target.add_kms_key(uri),)
-            put_json(target, MARK, msgspec.structs.replace(mark, recipients=recipients).with_checksum())
+            _put_mark(target, msgspec.structs.replace(mark, recipients=recipients))
             target.recipients = recipients
 
     @property
@@ -255,8 +251,7 @@ class BackupWriter:
             count += self.advance()
         return count
 
-    # ---- where to resume
-    # ----------------------------------------------------------------------------------------------
+    # ---- where to resume ---------------------------------------------------------------------------------------------
 
     def _refresh_listing(self) -> None:
         items = [item for folder in (EVENTS, BASES, RANGES) for item in self._target.items(folder)]
@@ -310,8 +305,7 @@ class BackupWriter:
         self._target.put(segment.name, segment_bytes(self._reader, begin, end))
         self._listing.segments[:] = [each for each in self._listing.segments if each.name != segment.name] + [segment]
 
-    # ---- merging segments
-    # ---------------------------------------------------------------------------------------------
+    # ---- merging segments --------------------------------------------------------------------------------------------
 
     def _merge(self) -> None:
         """Replace runs of small segments with one larger segment, reread from the journal if it still has them."""
@@ -352,8 +346,7 @@ class BackupWriter:
         known = {segment.first for segment in segments}
         self._places = {first: place for first, place in self._places.items() if first in known}
 
-    # ---- base snapshots
-    # -----------------------------------------------------------------------------------------------
+    # ---- base snapshots ----------------------------------------------------------------------------------------------
 
     @property
     def is_restorable(self) -> bool:
@@ -496,6 +489,17 @@ def read_mark(target: EncryptingTarget) -> Mark | None:
     if MARK not in [item.name for item in items]:
         raise BackupError(f"{target} holds {items[0].name} but is not a Boreal backup ({MARK} is missing)")
     return _decode_mark(target)
+
+
+def require_mark(target: EncryptingTarget) -> Mark:
+    """Return the mark of a target that must hold a backup, or raise BackupError."""
+    if (mark := read_mark(target)) is not None:
+        return mark
+    raise BackupError(f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`")
+
+
+def _put_mark(target: EncryptingTarget, mark: Mark) -> None:
+    put_json(target, MARK, mark.with_checksum())
 
 
 def _decode_mark(target: EncryptingTarget) -> Mark:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from deploy.admin.api import fetch_position
-from deploy.backup.create import BackupWriter, read_mark
+from deploy.backup.create import BackupWriter, require_mark
 from deploy.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.backup.listing import EVENTS, RANGES, Base, Listing, Segment, begun_ns, chain_to, group_of, read_listing
 from deploy.backup.parts import read_parts
@@ -34,10 +34,7 @@ class Span(NamedTuple):
 
 def read_backup(target: EncryptingTarget) -> Listing:
     """List the contents of a backup. Raise BackupError if the target holds no backup."""
-    if read_mark(target) is None:
-        raise BackupError(
-            f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`"
-        )
+    require_mark(target)
     return read_listing(target.items(""))
 
 

@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from deploy.backup.create import Mark, read_mark
+from deploy.backup.create import Mark, require_mark
 from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.journal_reader import JournalReader
 from deploy.backup.listing import Segment, read_listing, short_hash
@@ -102,23 +102,22 @@ def restore(
         CorruptData: An object is damaged. The message names it.
         OSError, NodeFatal: The disk is full or has failed.
     """
-    directory = Path(config.node.data_directory)
+    node = config.node
+    directory = Path(node.data_directory)
     mark, planned = plan_restore(target, config, restore_point, is_recent, storage_nodes)
-    make_plan = partial(
-        plan, restore_point=restore_point, is_witness=config.node.is_witness, by_range=bool(storage_nodes)
-    )
+    make_plan = partial(plan, restore_point=restore_point, is_witness=node.is_witness, by_range=bool(storage_nodes))
     shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
     unlock(directory, config.encryption.kms_key)
     with lock(directory), _unfinished(directory), ExitStack() as stack:
-        if not config.node.is_member:
-            return _restore_ranges(target, config.node, planned, restore_point, shares, progress)
+        if not node.is_member:
+            return _restore_ranges(target, node, planned, restore_point, shares, progress)
         view = None
-        if not config.node.is_witness:
-            view = stack.enter_context(closing(_begin_view(target, config.node, planned, progress)))
+        if not node.is_witness:
+            view = stack.enter_context(closing(_begin_view(target, node, planned, progress)))
         log = _read_events(target, config, planned, restore_point, view, progress, make_plan)
         restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
-        members = [each for each in config.node.members if each.name == config.node.name or not is_alone]
+        members = [each for each in node.members if each.name == node.name or not is_alone]
         founders = [Peer(each.name, each.host, each.port, each.witness) for each in members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
         layout = msgspec.json.encode([*shares.items()]) if shares else b""
@@ -126,21 +125,12 @@ def restore(
         writes = map_writes(view, holders) if view is not None else []
         disk, journal = SystemDisk(), str(directory / "journal")
         added = begin_cluster(
-            disk,
-            journal,
-            log,
-            mark.timelines,
-            config.node.peer_cluster,
-            founders,
-            config.node.name,
-            used_us,
-            writes,
-            layout,
+            disk, journal, log, mark.timelines, node.peer_cluster, founders, node.name, used_us, writes, layout
         )
         if view is not None:
             view.apply(added)
         stack.close()
-        if added and config.node.has_all_tables and (directory / BASE_NAME).exists():
+        if added and node.has_all_tables and (directory / BASE_NAME).exists():
             # A storage view that is rebuilt with the old map would let the member give up the only copy of its tables.
             shutil.rmtree(directory / BASE_NAME)
             copy_durably(directory / VIEW_NAME, directory / BASE_NAME)
@@ -155,11 +145,7 @@ def plan_restore(
     storage_nodes: Collection[str],
 ) -> tuple[Mark, Plan]:
     """Return the backup's marker and the objects that `restore` would read. Raise BackupError if it cannot begin."""
-    mark = read_mark(target)
-    if mark is None:
-        raise BackupError(
-            f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`"
-        )
+    mark = require_mark(target)
     if config.node.joins:
         raise BackupError(
             f"{config.node.name} is not a founding member: do not restore it, it gets its data from the other members"

@@ -12,6 +12,7 @@ bug: its traceback is saved to a file, which the message names.
 from __future__ import annotations
 
 import errno
+import json
 import math
 import os
 import re
@@ -34,6 +35,7 @@ import msgspec
 from deploy import VERSION
 from deploy.admin.api import NoNode
 from deploy.data_directory import DEMO_PREFIX, holder
+from deploy.node.exit_status import EXIT_ERROR
 from journal import system
 from journal.errors import BorealError, CorruptData, NodeFatal
 
@@ -297,3 +299,15 @@ def report_errors(command: click.Command) -> None:
             raise _failure(error) from error
 
     command.callback = reporting
+
+
+@contextmanager
+def errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
+    """If `as_json` is set, print an error as a JSON object with `fields`, `error` and `hint`, and exit."""
+    try:
+        yield
+    except (BorealError, OSError) as error:
+        if not as_json:
+            raise
+        click.echo(json.dumps({**fields, "error": describe(error), "hint": hint(error)}))
+        sys.exit(EXIT_ERROR)

@@ -11,7 +11,7 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -33,10 +33,9 @@ from deploy.cli.discovery import admin_directory, running_directory
 from deploy.cli.errors import (
     CommandError,
     NumberRange,
-    describe,
+    errors_as_json,
     exit_on_sigterm,
     explain,
-    hint,
     print_error,
     report_errors,
 )
@@ -300,18 +299,6 @@ def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *
     return f"{state}: psql -h {config.ports.pg_host} -p {pg_port} -U postgres postgres   ({http})"
 
 
-@contextlib.contextmanager
-def _errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
-    """If `as_json` is set, print an error as a JSON object with `fields`, `error` and `hint`, and exit."""
-    try:
-        yield
-    except (BorealError, OSError) as error:
-        if not as_json:
-            raise
-        click.echo(json.dumps({**fields, "error": describe(error), "hint": hint(error)}))
-        sys.exit(EXIT_ERROR)
-
-
 @main.command()
 @option(
     "--data",
@@ -348,7 +335,7 @@ def verify(
         raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
     directory = Path(data_directory)
     report: Report | RangesReport
-    with _errors_as_json(as_json, {"ok": False}):
+    with errors_as_json(as_json, {"ok": False}):
         unlock_for_command(directory)
         if cluster:
             from deploy.backup.verify_cluster import verify_cluster
@@ -388,7 +375,7 @@ def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
     from deploy.text_tables import show
 
     has_url = click.get_current_context().get_parameter_source("url") is not ParameterSource.DEFAULT
-    with _errors_as_json(as_json, {"ready": False}):
+    with errors_as_json(as_json, {"ready": False}):
         if data is None and not has_url:
             data = running_directory()
         report = _fetch_status(url, ca) if data is None else _local_status(admin_directory(data))
@@ -450,7 +437,7 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     """
     directory = Path(data_directory)
     fields: dict[str, object] = {"stopped": False, "process": None}
-    with _errors_as_json(as_json, fields):
+    with errors_as_json(as_json, fields):
         fields["process"] = process = holder(directory)
         if process is None:
             raise NoNode(directory)

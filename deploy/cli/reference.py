@@ -367,9 +367,7 @@ def errors_page() -> str:
         )
         meaning = (inspect.getdoc(each) or "").split("\n\n")[0]
         classes.append((_code(f"{each.__module__}.{each.__name__}"), _code(state), effect, meaning))
-    states = []
-    for state, places in sqlstates().items():
-        states.append((_code(state), CONDITIONS[state], ", ".join(sorted(places))))
+    states = [(_code(state), CONDITIONS[state], ", ".join(sorted(places))) for state, places in sqlstates().items()]
     return f"""# Errors
 
 Every error is either returned to the caller or stops the node. Where PostgreSQL has the same error, Boreal uses its

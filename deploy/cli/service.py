@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import json
 import shlex
-import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -14,9 +13,8 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
-from deploy.cli.errors import CommandError, describe, hint
+from deploy.cli.errors import CommandError, errors_as_json
 from deploy.cli.options import directory_option, json_option, option
-from journal.errors import BorealError
 
 if TYPE_CHECKING:
     from deploy.service.client import ServiceClient
@@ -85,13 +83,8 @@ def _verb(
         def command(data: Path | None, as_json: bool, **parameters: object) -> None:
             from deploy.service.client import ServiceClient
 
-            try:
+            with errors_as_json(as_json, {}):
                 response = function(ServiceClient.find(data), **parameters)
-            except (BorealError, OSError) as error:
-                if not as_json:
-                    raise
-                click.echo(json.dumps({"error": describe(error), "hint": hint(error)}))
-                sys.exit(1)
             for line in [json.dumps(response)] if as_json else show(response):
                 click.echo(line)
 

@@ -25,6 +25,7 @@ from storage.encoding import keys
 from storage.encoding.messages import ERASURE_KEY, PRESENCE_STORAGE_ID
 from storage.mvcc.index_jobs import all_jobs
 from storage.ranges.range_map import RangeMap
+from storage.store import all_pairs
 from storage.view import StorageView
 
 ERASED_NAME = "erased.json"
@@ -57,11 +58,8 @@ def requested_us(view: StorageView) -> int:
 def read_reports(view: StorageView) -> dict[str, Report]:
     """Return the reports by node name, including the empty ones of the nodes that existed at the request."""
     scan = view.store.scan(_REPORT_PREFIX, keys.successor(_REPORT_PREFIX), view.snapshot)
-    found = {}
-    while not scan.done:
-        for key, value in scan.fetch(1024):
-            found[key[len(_REPORT_PREFIX) :].decode()] = msgspec.msgpack.decode(value, type=Report)
-    return found
+    start = len(_REPORT_PREFIX)
+    return {key[start:].decode(): msgspec.msgpack.decode(value, type=Report) for key, value in all_pairs(scan)}
 
 
 def report_write(name: str, report: Report | None) -> Write:
@@ -93,8 +91,8 @@ def save_finished(directory: Path, report: Report) -> None:
 def remarks(view: StorageView, before_us: int) -> Iterator[str]:
     """Name the current data that may still have values from before a timestamp. Erasure does not change it."""
     for catalog in view.catalogs.by_database.values():
-        for table in catalog.objects.values():
-            if isinstance(table, Table) and any(column.dropped for column in table.columns):
+        for table in catalog.all_of(Table):
+            if any(column.dropped for column in table.columns):
                 yield (
                     f"Table {catalog.database.name}.{catalog.objects[table.schema].name}.{table.name} has a dropped "
                     "column, whose values remain unless VACUUM FULL has rewritten the table since."

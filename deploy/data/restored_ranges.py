@@ -15,6 +15,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import Bounds
 from storage.encoding.messages import ERASURE_KEY, PRESENCE_STORAGE_ID, RANGES_STORAGE_ID
 from storage.ranges.range_map import NODE_PREFIX, RANGE_PREFIX, KeyRange, RangeReplica, StorageNodeRecord
+from storage.store import all_pairs
 from storage.view import StorageView
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -39,8 +40,4 @@ def map_writes(view: StorageView, holders: Mapping[Bounds, str]) -> list[Write]:
 
 def _stored_keys(view: StorageView, storage: int) -> list[bytes]:
     low = storage.to_bytes(4)
-    scan = view.store.scan(low, keys.successor(low), view.snapshot)
-    found: list[bytes] = []
-    while not scan.done:
-        found += [key for key, _ in scan.fetch(1024)]
-    return found
+    return [key for key, _ in all_pairs(view.store.scan(low, keys.successor(low), view.snapshot))]

@@ -94,7 +94,7 @@ class Faults:
         self._file = file
         self._names = {(peer.host, peer.port): peer.name for peer in peers}
         self._seen: tuple[int, int] | None = None
-        self._links: set[_Link] = set()
+        self.links: set[_Link] = set()
         self.settings = FaultSettings()
         self.refresh()
 
@@ -111,20 +111,12 @@ class Faults:
         """Check whether a simulated network partition prevents this node from sending to the peer."""
         return name in self.settings.cut
 
-    def track(self, link: _Link) -> None:
-        """Register a link, so that it is notified when the faults may have changed."""
-        self._links.add(link)
-
-    def untrack(self, link: _Link) -> None:
-        """Unregister a closed link."""
-        self._links.discard(link)
-
     async def run(self) -> None:
         """Poll the faults file and update the links until canceled."""
         while True:
             await asyncio.sleep(POLL_SECONDS)
             self.refresh()
-            for link in list(self._links):
+            for link in list(self.links):
                 link.check()
 
     def refresh(self) -> None:
@@ -248,10 +240,9 @@ class _Link(asyncio.Transport):
         self._cut_since = 0.0
         self._closing = False
         self._pump = self.loop.create_task(self._read())
-        faults.track(self)
+        faults.links.add(self)
 
-    # ---- transport interface used by StreamWriter
-    # ---------------------------------------------------------------------
+    # ---- transport interface used by StreamWriter --------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send `data` after the configured delay."""
@@ -283,14 +274,13 @@ class _Link(asyncio.Transport):
         if self._closing:
             return
         self._closing = True
-        self._faults.untrack(self)
+        self._faults.links.discard(self)
         self._pump.cancel()
         self._outbound.close()
         self._inbound.close()
         self._inner.close()
 
-    # ---- delivery
-    # -----------------------------------------------------------------------------------------------------
+    # ---- delivery ----------------------------------------------------------------------------------------------------
 
     def check(self) -> None:
         """Apply the current faults: resume sending after a cut ends, or close a link that was cut for too long."""

@@ -281,8 +281,7 @@ class LocalCluster:
             lines += [f"port = {member.peer_port}", f"witness = {str(member.witness).lower()}"]
         return "\n".join(lines) + "\n"
 
-    # ---- node lookup
-    # --------------------------------------------------------------------------------------------------
+    # ---- node lookup -------------------------------------------------------------------------------------------------
 
     @property
     def _names(self) -> list[str]:
@@ -355,8 +354,7 @@ class LocalCluster:
         """Return the node's process ID, or None if it is not running."""
         return holder(self.data(self.node(name).name))
 
-    # ---- lifecycle
-    # ----------------------------------------------------------------------------------------------------
+    # ---- lifecycle ---------------------------------------------------------------------------------------------------
 
     def start(self, name: str) -> None:
         """Start a node in a process that outlives the caller. Raise ClusterError if it is already running."""
@@ -485,8 +483,7 @@ class LocalCluster:
             return False
         return True
 
-    # ---- membership
-    # ---------------------------------------------------------------------------------------------------
+    # ---- membership --------------------------------------------------------------------------------------------------
 
     def add_followers(self) -> None:
         """Add the followers of a new cluster to its members. The voters must have been started.
@@ -665,8 +662,7 @@ class LocalCluster:
     def _faults_file(self, name: str) -> Path:
         return self.directory / name / "faults.json"
 
-    # ---- status
-    # -------------------------------------------------------------------------------------------------------
+    # ---- status ------------------------------------------------------------------------------------------------------
 
     def status(self, name: str, seconds_max: float = 1.0) -> NodeStatus | None:
         """Return the status reported by a node, or None if it does not respond."""
