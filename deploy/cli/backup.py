@@ -14,12 +14,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+import sdnotify
 
+from deploy import config as configuration
 from deploy import logs
 from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, key_warning, recorded_address, write_record
 from deploy.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
 from deploy.cli.options import file_option, json_option, option, seconds_option
+from journal.errors import BorealError
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
@@ -194,8 +197,6 @@ def _take_base(taker: BackupWriter, between: Callable[[], object] = lambda: None
 
     The events are of use to an earlier base snapshot, or to a later one, so the backup continues.
     """
-    from journal.errors import BorealError
-
     try:
         base = taker.take_base(between)
     except (BorealError, OSError) as error:
@@ -211,8 +212,6 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
     keys, and in the last round. Base snapshots are slow, so they run in a daemon thread that does not delay the events
     and ends with the process.
     """
-    import sdnotify
-
     from deploy.backup.target import BackupError, OtherHistory, OtherRecipients
 
     stopped = threading.Event()
@@ -382,7 +381,6 @@ def restore(
     To restore a cluster, run this command with the same --at on every host. The restored cluster needs a new
     `generation` setting. For an inventory, `boreal hosts restore` does all this.
     """
-    from deploy import config as configuration
     from deploy.backup.encryption import KEYS
     from deploy.backup.listing import exact_time
     from deploy.backup.planning import RestorePoint, parse_restore_point

@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+import msgspec
 from click.core import ParameterSource
 
+from deploy.admin.api import DrainOrder, LeaderOrder, MemberOrder, fetch_node_state, send_admin_request
 from deploy.cli.access_keys import key_from_environment
 from deploy.cli.discovery import (
     CLUSTER_DIRECTORY,
@@ -30,6 +32,7 @@ from deploy.cli.discovery import (
 )
 from deploy.cli.errors import CommandError, NumberRange
 from deploy.cli.options import directory_option, file_option, option, seconds_option
+from deploy.data_directory import holder, lock
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -216,8 +219,6 @@ def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> No
 
     When started on an empty data directory, the node gets all data from the other members.
     """
-    from deploy.admin.api import MemberOrder, send_admin_request
-
     send_admin_request(data, MemberOrder("add", name, host, port, witness))
     click.echo(f"{name} was added as a non-voting member")
 
@@ -227,8 +228,6 @@ def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> No
 @_node_data
 def member_promote(name: str, data: Path) -> None:
     """Make member NAME a voter once it has caught up."""
-    from deploy.admin.api import MemberOrder, send_admin_request
-
     send_admin_request(data, MemberOrder("promote", name))
     click.echo(f"{name} is now a voting member")
 
@@ -241,8 +240,6 @@ def member_remove(name: str, data: Path) -> None:
 
     The removed node stops. A member that has lost its disk must be removed before it is added again.
     """
-    from deploy.admin.api import MemberOrder, send_admin_request
-
     send_admin_request(data, MemberOrder("remove", name))
     click.echo(f"{name} was removed from the cluster")
 
@@ -252,8 +249,6 @@ def member_remove(name: str, data: Path) -> None:
 @_node_data
 def member_lead(name: str, data: Path) -> None:
     """Transfer leadership to NAME, or to the most suitable member."""
-    from deploy.admin.api import LeaderOrder, send_admin_request
-
     send_admin_request(data, LeaderOrder(name))
     click.echo(f"{name or 'another member'} is now the leader")
 
@@ -282,9 +277,6 @@ def storage_drain(name: str, cancel: bool, wait: bool, data: Path | None) -> Non
     if this command is interrupted. The last copy of a range is never removed, so the command goes on waiting while that
     is on an unreachable node, or while no other node has room.
     """
-    import msgspec
-
-    from deploy.admin.api import DrainOrder, fetch_node_state, send_admin_request
     from deploy.debug.node_state import Picture
 
     directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
@@ -398,7 +390,6 @@ def cluster_start(
     The first start creates certificates and configuration files. Later starts reuse the contents of DIR, with the same
     ports and data. To start afresh, stop the cluster and delete DIR.
     """
-    from deploy.data_directory import holder, lock
     from deploy.sandbox.local_cluster import LocalCluster, parse_wan
 
     pairs = [each.partition("=") for each in settings]
@@ -694,8 +685,6 @@ def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
 
     Exit status: 0 if all of them are ready; 1 otherwise.
     """
-    import msgspec
-
     from deploy.text_tables import show
 
     found = _open(data)

@@ -6,16 +6,13 @@ import os
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from deploy.cli.errors import describe
 from deploy.cli.options import file_option, option
+from deploy.config import Config, ConfigError, load
 from journal.system import require_linux
-
-if TYPE_CHECKING:
-    from deploy.config import Config
 
 INSTALLED = Path("/etc/boreal/boreal.toml")
 INSTALLED_DATA = "/var/lib/boreal"
@@ -79,8 +76,6 @@ def _settings(file: Path | None, data: str | None) -> tuple[Config, str]:
     If the settings are invalid, the configuration has only defaults and the data directory. Otherwise the message is
     empty.
     """
-    from deploy.config import Config, ConfigError, load
-
     if file is None and data is None and INSTALLED.exists():
         file = INSTALLED
     try:

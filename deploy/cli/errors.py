@@ -19,6 +19,7 @@ import re
 import shlex
 import signal
 import socket
+import ssl
 import sys
 import tempfile
 import threading
@@ -130,7 +131,6 @@ def _cause(error: BaseException) -> BaseException | None:
 
 def describe(error: BaseException) -> str:
     """Return an error's message, with the wording of Python and of libraries replaced by plain English."""
-    import ssl
     from urllib.error import HTTPError, URLError
 
     text, cause = str(error), _cause(error)
@@ -173,8 +173,6 @@ def hint(error: BaseException) -> str:
 
 
 def _specific_hint(error: BaseException) -> str | None:
-    import ssl
-
     if own := vars(error).get("next_step"):  # advice for this very error, and not just for its class
         return str(own)
     if re.search("`boreal |pip install|apt-get install", str(error)):

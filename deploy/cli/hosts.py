@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+import msgspec
 
 from deploy.cli.backup import key_option, restore_point_option
 from deploy.cli.errors import CommandError
@@ -235,8 +236,6 @@ def _rebuild(inventory: Path, target: str, at: str, key: Path | None, package: P
 @hosts.command("step", hidden=True)
 def hosts_step() -> None:
     """Perform the step of a restore or a recovery that is described on standard input."""
-    import msgspec
-
     from deploy.hosts.steps import Step, run_step
 
     click.echo(msgspec.json.encode(run_step(msgspec.json.decode(sys.stdin.buffer.read(), type=Step))))
@@ -264,8 +263,6 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
 
     Exit status: 0 if all nodes are ready; 1 otherwise.
     """
-    import msgspec
-
     from deploy.hosts.nodes import IDLE, NO_MAJORITY, backup_state, disk_text, lacks_majority, problems
     from deploy.text_tables import show, table
 

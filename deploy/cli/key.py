@@ -10,6 +10,8 @@ from deploy.backup.status_file import read_record
 from deploy.cli.backup import open_backup
 from deploy.cli.errors import CommandError
 from deploy.cli.options import directory_option
+from deploy.data_directory import DataDirectoryInUse, holder
+from deploy.keys.fscrypt import remove_key
 from journal.system import require_linux
 
 _data = directory_option(
@@ -91,9 +93,6 @@ def unlock(data: Path) -> None:
 @_data
 def lock(data: Path) -> None:
     """Remove the key of a stopped node's directory from the kernel, as a reboot does."""
-    from deploy.data_directory import DataDirectoryInUse, holder
-    from deploy.keys.fscrypt import remove_key
-
     if holder(_encrypted(data)) is not None:
         raise DataDirectoryInUse(data)
     if not remove_key(data):

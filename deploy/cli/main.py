@@ -24,7 +24,7 @@ from click.core import ParameterSource
 
 from deploy import VERSION, logs
 from deploy import config as configuration
-from deploy.admin.api import NoNode
+from deploy.admin.api import NoNode, fetch_node_state, keep_awake
 from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, open_backup, restore
 from deploy.cli.cluster import cert, cluster, member, storage, token
@@ -388,7 +388,6 @@ def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
 
 def _local_status(directory: Path) -> NodeStatus:
     """Fetch the status of the node in a data directory through its admin API. Raise ControlError on failure."""
-    from deploy.admin.api import fetch_node_state, keep_awake
     from deploy.debug.node_state import Picture
 
     with keep_awake(directory):

@@ -8,17 +8,15 @@ import os
 import socket
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
 
+from deploy.cli import discovery
 from deploy.cli.access_keys import key_from_environment
+from deploy.cli.discovery import Target
 from deploy.cli.errors import CommandError, NumberRange, describe
 from deploy.cli.options import file_option, option, seconds_option
-
-if TYPE_CHECKING:
-    from deploy.cli.discovery import Target
 
 TOKEN_VARIABLE = "MCP_BEARER_TOKEN"  # a node would take a name that starts with BOREAL_ for an unknown setting
 TOKEN_CHARACTERS_MIN = 16
@@ -132,7 +130,6 @@ def _tokens(file: Path | None) -> list[str]:
 
 def _finder(dsn: str | None, iam: bool) -> Callable[[], Target]:
     """Return a function that gives the target of the next connection. A local node can move, and tokens expire."""
-    from deploy.cli import discovery
     from frontend.wire.auth.iam import action_for
     from frontend.wire.auth.sigv4 import create_token
 

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
+from deploy.cli.discovery import Target
 from deploy.cli.errors import CommandError, errors_as_json
 from deploy.cli.options import directory_option, json_option, option
+from deploy.cli.sql import run_statements
 
 if TYPE_CHECKING:
     from deploy.service.client import ServiceClient
@@ -296,8 +298,6 @@ def env(client: ServiceClient, identifier: str, user: str, database: str) -> Res
 @_data
 def sql(identifier: str, commands: tuple[str, ...], user: str, database: str, plain: bool, data: Path | None) -> None:
     """Run SQL on a cluster, as `boreal sql` does on a node."""
-    from deploy.cli.discovery import Target
-    from deploy.cli.sql import run_statements
     from deploy.service.client import ServiceClient
 
     client = ServiceClient.find(data)

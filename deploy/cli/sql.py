@@ -7,15 +7,14 @@ import itertools
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 import click
 
+from deploy.cli import discovery
+from deploy.cli.discovery import Target
 from deploy.cli.errors import CommandError
 from deploy.cli.options import directory_option
-
-if TYPE_CHECKING:
-    from deploy.cli.discovery import Target
 
 _BACKSLASH_MESSAGE = "psql's backslash commands are not supported"
 _BACKSLASH_HINT = "Use psql for them. To list the tables, run: TABLE pg_tables;"
@@ -50,8 +49,6 @@ def find_target(
     socket: Path | None,
 ) -> Target:
     """Return the node, database and role that the URL arguments and the options name. Raise UsageError on a clash."""
-    from deploy.cli import discovery
-
     has_address = host is not None or port is not None
     if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
         raise click.UsageError(

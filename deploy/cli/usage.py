@@ -6,17 +6,15 @@ import json
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import click
 import msgspec
 
+from deploy.cli.discovery import Target
 from deploy.cli.errors import CommandError
 from deploy.cli.options import file_option
 from deploy.cli.sql import connection_options, find_target
-
-if TYPE_CHECKING:
-    from deploy.cli.discovery import Target
 
 HOURS_PER_MONTH = 730
 GIGABYTE = 1 << 30

@@ -13,7 +13,9 @@ import math
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from deploy.config import AccessSettings, Config, ConfigError
 from frontend.access.memberships import roles_of
@@ -23,9 +25,6 @@ from frontend.settings.settings import TOKENS_VALID_FROM
 from frontend.wire.auth.admission import ALWAYS_IAM, ALWAYS_SCRAM, LOOPBACK_TRUST, AuthConfig, IamVerifier
 from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
 from storage.view import StorageView
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 Entry = TypeVar("Entry", AccessRule, NameMapping)
 

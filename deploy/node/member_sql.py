@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import TYPE_CHECKING
 
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.node.member import Member
+from deploy.node.sql_part import SqlPart
 from frontend.evaluation.strong_reads import LocalReads
 from frontend.services.backend import Backend
 from frontend.services.node_leases import gateways_in
@@ -14,13 +15,8 @@ from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
+from journal.proposals.large_transaction import LargeTransaction
 from storage.cache.column_pages import ReadAhead
-
-if TYPE_CHECKING:
-    from journal.proposals.large_transaction import LargeTransaction
-
-from deploy.node.member import Member
-from deploy.node.sql_part import SqlPart
 
 READ_AHEAD_SECONDS = 0.5
 _DERIVE_FORMAT = 3  # see `journal.raft.transport.RECORD_FORMAT`
