@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Set
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.columnar.formats import TableUse
 from frontend.columnar.signatures import Unproven
@@ -18,17 +18,15 @@ from frontend.evaluation.large_values import ValueTooLarge
 from frontend.evaluation.safepoints import OPTIONAL, PLANNING
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.compiler.row_functions import start_values
+from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import ColumnarScan
 from frontend.sql.plan.value_identity import identity
 from frontend.sql.planner.cost import Estimates
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.rewrite import rewrite
+from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids
-
-if TYPE_CHECKING:
-    from frontend.sql.executor.state import ExecutionState
-    from frontend.sql.planner.statistics import TableStatistics
 
 PLAN_NODES_MAX = 5000
 RETURNED_SHARE_MAX = 0.1

@@ -7,8 +7,7 @@ PostgreSQL.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.settings.settings import (
     DPU_PER_MINUTE,
@@ -19,9 +18,6 @@ from frontend.settings.settings import (
     postgresql_setting_row,
 )
 from storage.catalog.objects import READ_ALL_SETTINGS_ROLE_OID
-
-if TYPE_CHECKING:
-    from frontend.access.privileges import Principal
 
 PROTECTED = frozenset({
     "config_file", "data_directory", "dynamic_library_path", "external_pid_file", "hba_file", "ident_file",

@@ -14,16 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.compiler.row_functions import row_test
 from frontend.sql.system_catalog.publications import bound_filter, entry_of, published_as, published_columns
-
-if TYPE_CHECKING:
-    from storage.catalog.catalog import Catalog
-    from storage.catalog.objects import Publication, PublishedRelation, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Publication, PublishedRelation, Table
 
 Filter = Callable[[Sequence[Any]], bool]
 """A row filter. It takes values indexed by attribute number - 1 and returns True if the row is published.

@@ -20,14 +20,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import sub
 from time import perf_counter
-from typing import TYPE_CHECKING
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN, READ_BYTES_MIN, WRITTEN_BYTES_MIN
-from storage.cache.column_pages import size_of
-
-if TYPE_CHECKING:
-    from storage.cache.column_pages import Row
-    from storage.store import ProjectedScan, Scan
+from storage.cache.column_pages import Row, size_of
+from storage.store import ProjectedScan, Scan
 
 Pair = tuple[bytes, bytes]
 Found = tuple[bytes, bytes | None]

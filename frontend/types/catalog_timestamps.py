@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
+from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 
 def parse_catalog_timestamp(stored: str) -> int:

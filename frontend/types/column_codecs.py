@@ -16,14 +16,12 @@ import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.builtin.registry import unchanged
+from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 Texts = Sequence[str | None]
 ColumnReader = Callable[[Texts], Sequence[Any]]

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.types.interface import TypeBehavior, malformed_binary
 from frontend.types.ranges import read_field
 from storage.catalog.objects import Column
 from storage.encoding.records import record_class_for
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 _SPACE = " \t\n\v\f\r"
 

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.arrays import array_behavior
 from frontend.types.characters import decode_utf8
@@ -31,9 +32,6 @@ from storage.catalog.objects import (
     UserType,
 )
 from storage.catalog.type_oids import form_of
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 Find = Callable[[int], TypeBehavior]
 DomainCheck = Callable[[int, Any, "Context"], Any]

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge
@@ -24,12 +24,10 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.probes import PROBES_MAX, Probe, Probes
+from frontend.sql.planner.statistics import TableStatistics
+from storage.catalog.catalog import Catalog
 from storage.catalog.dependencies import RecordingCatalog
 from storage.optimizations import ENABLED
-
-if TYPE_CHECKING:
-    from frontend.sql.planner.statistics import TableStatistics
-    from storage.catalog.catalog import Catalog
 
 CUSTOM_COST_MIN = 100_000.0
 """Estimated cost in microseconds above which a statement gets a custom plan. Planning takes a few milliseconds."""

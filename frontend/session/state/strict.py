@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from frontend.errors import SqlError
-from frontend.session.state.client import clients_of
+from frontend.session.state.client import Client, clients_of
 from frontend.sql.dsql import rules, transaction
 from storage.catalog.objects import DATABASE_OID
-
-if TYPE_CHECKING:
-    from frontend.session.state.client import Client
 
 CHECK_SECONDS = 1.0
 """The interval at which a connection's age is checked."""

@@ -38,10 +38,11 @@ their correct positions.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
 from frontend.sql.binder import calls, expressions, json_syntax, predicates, procedures
 from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.dml import bind_modification
@@ -53,11 +54,8 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import CatalogObject, Column, Domain, Table, View
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.catalog import Catalog
 
 __all__ = [
     "BoundExpression",

@@ -27,6 +27,7 @@ from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.binder.variables import is_trigger_arguments
 from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import free_columns, map_children
@@ -364,8 +365,6 @@ def convert_arguments(
 
 @lru_cache(1000)
 def _parsed_defaults(text: str) -> tuple[ast.Expression, ...]:
-    from frontend.sql.parser.statements import parse_expression
-
     parsed = parse_expression(f"ROW({text})")
     assert isinstance(parsed, ast.Row)
     return tuple(parsed.elements)

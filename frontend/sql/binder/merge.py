@@ -10,7 +10,6 @@ privileges and applies the same policies as the corresponding INSERT, UPDATE or 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.sql.binder.assignments import bind_assignments
@@ -26,10 +25,8 @@ from frontend.sql.binder.write_targets import find_target, new_row_ids
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from storage.catalog.objects import Table
-
-if TYPE_CHECKING:
-    from frontend.sql.plan.required_privileges import RequiredPrivileges
 
 
 def bind_merge(binding: StatementBinding, node: ast.Merge) -> logical.Plan:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import POLYMORPHIC, Types
+from frontend.sql.plan import logical
 from frontend.types import oids
 
 _SAME = {
@@ -196,7 +197,6 @@ def _resolve_anycompatible_family(
 
 def _common(binding: StatementBinding, compatible: Sequence[int]) -> int:
     from frontend.sql.binder.coercion import can_coerce, common_type
-    from frontend.sql.plan import logical
 
     chosen = common_type(binding, [logical.Constant(type=oid, value=None) for oid in compatible], None)
     if chosen is None:

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from frontend.builtin.procs import Operator
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
 from frontend.sql import binder
 from frontend.sql.binder.coercion import coerce_to
 from frontend.sql.binder.definitions import PARSERS, attributes_of, live_columns, stored_tree, value_column
@@ -18,9 +20,11 @@ from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding, V
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
+from frontend.sql.plan.virtual_relations import SystemRelations
 from frontend.types import oids
 from frontend.types.collations import find_collation
 from storage.catalog import type_oids
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_OID, CatalogObject, CompositeType, Domain, Routine, Table, View
 from storage.catalog.references import (
     SEPARATOR,
@@ -36,12 +40,6 @@ from storage.catalog.references import (
     written_text,
 )
 from storage.encoding.rows import row_encoder
-
-if TYPE_CHECKING:
-    from frontend.builtin.procs import Operator
-    from frontend.evaluation.context import Context
-    from frontend.sql.plan.virtual_relations import SystemRelations
-    from storage.catalog.catalog import Catalog
 
 OBJECT_TYPES = frozenset(
     {oids.REGCLASS, oids.REGTYPE, oids.REGPROC, oids.REGPROCEDURE, oids.REGNAMESPACE, oids.REGCOLLATION}

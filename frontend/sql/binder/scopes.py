@@ -11,7 +11,6 @@ the name wins. Two candidates on one level are ambiguous. Earlier FROM items are
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -20,14 +19,12 @@ from frontend.sql.binder.collations import Derived
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.sql.plan.walk import free_columns, produced_columns, references
 from frontend.types import oids
 from frontend.types.collations import C_COLLATION
-
-if TYPE_CHECKING:
-    from frontend.sql.plan.required_privileges import RequiredPrivileges
-    from storage.catalog.objects import Column, Table
+from storage.catalog.objects import Column, Table
 
 SYSTEM_COLUMNS: dict[str, tuple[int, int]] = {
     "ctid": (logical.CTID, oids.TID),

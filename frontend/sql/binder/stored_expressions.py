@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
+from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql.binder.coercion import coerce_to, to_boolean, unknown_to_text
 from frontend.sql.binder.collations import Derived, derive
 from frontend.sql.binder.expressions import bind
@@ -19,17 +21,14 @@ from frontend.sql.binder.scopes import NamespaceItem, RowSource, ScopeColumn
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES
 from frontend.types.registry import is_array, is_known_type
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from frontend.sql.plan.required_privileges import RequiredPrivileges
-    from storage.catalog.catalog import Catalog
-    from storage.catalog.objects import Column, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column, Table
 
 ExpressionKind = Literal[
     "DEFAULT", "CHECK", "GENERATED AS", "index expression", "index predicate", "USING", "PUBLICATION WHERE"
@@ -193,8 +192,6 @@ def _check_volatility(expression: logical.Expression, kind: ExpressionKind) -> N
 
 def is_immutable(expression: logical.Expression) -> bool:
     """Check whether the expression's value depends only on the columns that it references."""
-    from frontend.builtin.procs import proc_by_signature
-
     for item in walk(expression):
         if isinstance(item, logical.Call) and item.volatile != "i":
             if item.signature not in _CONCATENATIONS:

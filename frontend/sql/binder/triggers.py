@@ -7,20 +7,17 @@ checks that are enabled for it.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING
 
 from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, row_namespace
 from frontend.sql.binder.write_targets import any_constraints, bind_write_target, by_number, default_value, new_row_ids
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from storage.catalog.objects import Routine, Table, Trigger
 from storage.catalog.partitions import references_to, subtree
-
-if TYPE_CHECKING:
-    from frontend.sql.parser import ast
 
 
 def bind_target(

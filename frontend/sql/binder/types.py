@@ -7,12 +7,13 @@ from the catalog, so that callers can treat all types alike.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -23,7 +24,9 @@ from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
 from frontend.types.registry import format_type, like_built_in, type_by_oid
 from frontend.types.user_types import user_range
 from storage.catalog import type_oids
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
+    Column,
     CompositeType,
     Domain,
     EnumType,
@@ -35,11 +38,6 @@ from storage.catalog.objects import (
     UserType,
     View,
 )
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.catalog import Catalog
-    from storage.catalog.objects import Column
 
 POLYMORPHIC = frozenset(
     {

@@ -11,21 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from frontend.evaluation.context import Context
 from frontend.sql.compiler import foreign_keys
 from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
 from frontend.sql.executor.key_types import is_key_compatible
-from frontend.transaction.transaction import KEY_SHARE, make_readable
+from frontend.sql.executor.state import ExecutionState
+from frontend.sql.plan.logical import WriteTarget
+from frontend.transaction.transaction import KEY_SHARE, Transaction, make_readable
 from frontend.types import oids
 from storage.catalog.objects import Constraint, Table
 from storage.optimizations import ENABLED
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from frontend.sql.executor.state import ExecutionState
-    from frontend.sql.plan.logical import WriteTarget
-    from frontend.transaction.transaction import Transaction
 
 Values = tuple[Any, ...]
 

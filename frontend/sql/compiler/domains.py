@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
-from frontend.evaluation.context import PLAIN_CONTEXT
+from frontend.evaluation.context import PLAIN_CONTEXT, Context
 from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.statement import LiteralContext
 from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
@@ -25,9 +25,6 @@ from frontend.types.user_types import set_domain_check
 from storage.catalog.catalog import Catalog
 from storage.catalog.dependencies import CatalogDependencies, RecordingCatalog
 from storage.catalog.objects import Column, Constraint, Domain, Table
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 
 class _Compiled(NamedTuple):

@@ -14,26 +14,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql.compiler.codegen import Binding, Module, row_bindings
 from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.plan import logical
-from frontend.transaction.transaction import EXCLUSIVE
+from frontend.transaction.transaction import EXCLUSIVE, Transaction
 from frontend.types.ranges import RANGE_TYPES
 from frontend.types.registry import type_by_oid
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
 from storage.optimizations import ENABLED
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from frontend.transaction.transaction import Transaction
-    from storage.store import Scan
+from storage.store import Scan
 
 Row = list[Any]
 Values = tuple[Any, ...]

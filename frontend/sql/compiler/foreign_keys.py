@@ -25,11 +25,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
-from frontend.access.privileges import restricted
+from frontend.access.privileges import is_secured, may_reveal_values, restricted
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.evaluation.safepoints import STATEMENT_METHODS
-from frontend.sql.compiler.row_writer import with_generated
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.stored_expressions import assign
+from frontend.sql.binder.triggers import bind_target
+from frontend.sql.binder.write_targets import default_value, new_row_ids
+from frontend.sql.compiler.row_writer import expression_function, row_writer, value_text, with_generated
 from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
 from frontend.sql.executor import dml_errors, key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
@@ -38,6 +42,7 @@ from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.value_identity import identity
+from frontend.sql.plan.virtual_relations import NoSystemRelations
 from frontend.transaction.lock_requests import blocking_lock_for
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
@@ -368,8 +373,6 @@ def _require_may_suspend(
 
     Without the declared action or RESTRICT, these rows pass to whichever parent has the key at COMMIT.
     """
-    from frontend.access.privileges import is_secured
-
     principal = context.principal
     held = principal.relation_privileges(child)
     if ("w" in held or held >= {"a", "d"}) and not is_secured(child, principal):
@@ -910,11 +913,6 @@ class ChildTable:
     """The writer, write target and defaults that referential actions need for a child table, bound on first use."""
 
     def __init__(self, catalog: Catalog, table: Table, context: Context) -> None:
-        from frontend.sql.binder.statement import Query, StatementBinding
-        from frontend.sql.binder.triggers import bind_target
-        from frontend.sql.binder.write_targets import new_row_ids
-        from frontend.sql.plan.virtual_relations import NoSystemRelations
-
         self.table = table
         self._assignments: dict[tuple[int, int], Callable[..., Any]] = {}
         self._binding = StatementBinding(catalog, ("pg_catalog", "public"), NoSystemRelations(), context)
@@ -930,15 +928,10 @@ class ChildTable:
 
     @cached_property
     def writer(self) -> RowWriter:
-        from frontend.sql.compiler.row_writer import row_writer
-
         return row_writer(self.target)
 
     def default_of(self, number: int) -> Callable[[Context], Any]:
         """Return a function of the context that computes the default of column `number`."""
-        from frontend.sql.binder.write_targets import default_value
-        from frontend.sql.compiler.row_writer import expression_function
-
         return expression_function(default_value(self._binding, self.table.columns[number - 1]))
 
     def check_functions(self, context: Context) -> None:
@@ -953,9 +946,6 @@ class ChildTable:
         """
         convert = self._assignments.get((number, value_type))
         if convert is None:
-            from frontend.sql.binder.stored_expressions import assign
-            from frontend.sql.compiler.row_writer import expression_function
-
             column, given = self.table.columns[number - 1], logical.ColumnRef(type=value_type, id=0)
             source = logical.Constant(type=value_type, value=None) if value_type == oids.UNKNOWN else given
             stored = assign(self._binding, source, column.name, column.type, column.typmod)
@@ -1172,9 +1162,6 @@ def _key_detail(
 
     If the role lacks the privilege to see the key's values, omit them, or return None if `required` is False.
     """
-    from frontend.access.privileges import may_reveal_values
-    from frontend.sql.compiler.row_writer import value_text
-
     if not may_reveal_values(context.principal, table, numbers):
         return f"Key {what}." if required else None
     names = ", ".join([table.columns[number - 1].name for number in numbers])

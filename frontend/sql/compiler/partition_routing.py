@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql.compiler.codegen import Module, row_bindings
 from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.deparse.stored_text import key_names
@@ -14,9 +15,6 @@ from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Table
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 Row = list[Any]
 KeyFunction = Callable[[Row, "Context"], tuple[Any, ...]]

@@ -9,19 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql.compiler.partition_routing import bound_test, router
 from frontend.sql.compiler.row_writer import Row, RowWriter, row_writer
 from frontend.sql.executor.dml_errors import changed_by_routine
 from frontend.sql.plan import logical
+from frontend.transaction.transaction import Transaction
 from storage.catalog.objects import Table
 from storage.catalog.partitions import column_numbers, row_converter
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from frontend.transaction.transaction import Transaction
 
 
 class Leaf:

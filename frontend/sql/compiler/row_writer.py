@@ -29,10 +29,12 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from struct import Struct
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from frontend.access.privileges import may_reveal_values
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size, value_bytes
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
@@ -49,6 +51,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.transaction import locks
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import (
     DELETE,
     ENTRY_DELETE,
@@ -67,10 +70,6 @@ from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
 from storage.optimizations import ENABLED
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from frontend.transaction.transaction import Transaction
 
 Row = list[Any]
 NewWrite = tuple[bytes, bytes, int]
@@ -323,8 +322,6 @@ class RowWriter:
         self, index: Index | None, types: Sequence[int], values: Sequence[Any], context: Context, key: bytes
     ) -> SqlError:
         """Build the 23505 error for a duplicate of the row or index entry stored under `key`."""
-        from frontend.access.privileges import may_reveal_values
-
         name = index.name if index is not None else f"{self.table.name}_pkey"
         parts = [KeyPart(number=number) for number in self.table.row_key] if index is None else index.key
         numbers, names = [part.number for part in parts], key_names(context.catalog, self.table, parts)
@@ -353,8 +350,6 @@ def _failing_row(table: Table, row: Row, context: Context | None) -> str | None:
 
     Column names are included if some columns are hidden.
     """
-    from frontend.access.privileges import may_reveal_values
-
     live = [column for column in table.columns if not column.dropped]
     visible = live
     if context is not None and not may_reveal_values(context.principal, table, [0]):

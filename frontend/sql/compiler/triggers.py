@@ -18,11 +18,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Struct
 
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Operation, Row, TriggerData
 from frontend.sql.compiler.codegen import row_bindings
 from frontend.sql.compiler.expressions import plain_function
-from frontend.sql.compiler.row_writer import with_generated
+from frontend.sql.compiler.row_writer import row_writer, with_generated
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
@@ -57,8 +58,6 @@ def _call(state: ExecutionState, trigger: Trigger, data: TriggerData, old: Row |
     try:
         context.firing.append(data)
         if trigger.function < FIRST_USER_OID:
-            from frontend.builtin.procs import proc_by_oid
-
             return BUILTIN_TRIGGERS[proc_by_oid(trigger.function).name](context, data, old, new)
         return context.routines.trigger_function(trigger.function, data.relation)(state, data, old, new)
     finally:
@@ -202,8 +201,6 @@ class Triggers:
             and operation != "INSERT"
             and not is_temporary(self.table.oid)
         ):
-            from frontend.sql.compiler.row_writer import row_writer
-
             is_key = operation == "DELETE" or updated & row_writer(target).referable
             self.lock_strength = locks.UPDATE if is_key else locks.NO_KEY_UPDATE
 

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator
 from collections.abc import Sequence as Items
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -31,6 +30,7 @@ from frontend.sql.binder.definitions import attributes_of
 from frontend.sql.binder.references import known_references
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.table_parts import constraints, partition_keys
@@ -78,9 +78,6 @@ from storage.catalog.references import (
     used_oids,
 )
 from storage.catalog.type_oids import element_of
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 NOTICE_LINES_MAX = 100
 _WHOLE_OBJECTS = {traits.family for traits in TRAITS.values()}

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from frontend.builtin.installed_extensions import extension_operators
 from frontend.builtin.procs import operator_named
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import cast_path
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.kinds import ObjectKind, implements, missing_on_relation, skip_missing
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import FIRST_USER_OID
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import ast
 
 
 @implements("rule")

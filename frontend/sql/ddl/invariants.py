@@ -8,16 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from frontend.builtin.lookup import functions_named, with_inner_types
 from frontend.errors import SqlError
 from frontend.sql.binder.range_constructors import constructors_of
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import CatalogObject, Extension, Routine, Table, UserMultirange, UserRange, View
-
-if TYPE_CHECKING:
-    from storage.catalog.catalog import Catalog
 
 
 def check(catalog: Catalog, before: Catalog, oids: Iterable[int]) -> None:

@@ -14,16 +14,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.sql.executor.sorting import MERGE_CHUNK, SortOrder, sort_all, sort_rows
 from frontend.sql.executor.spilling import CHUNK_ROWS_MAX, SpilledTable, spill_table
-from frontend.sql.executor.state import check_memory_limit, size_of
+from frontend.sql.executor.state import ExecutionState, check_memory_limit, size_of
 from frontend.sql.executor.temporary_files import Place, TemporaryFile
-
-if TYPE_CHECKING:
-    from frontend.sql.executor.state import ExecutionState
-
 
 EMPTY: list[Any] = []
 _FIRST = itemgetter(0)

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.builtin.registry import with_types
+from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.collators import collator_of, equality_key, same_order
@@ -19,9 +20,6 @@ from frontend.types.registry import hash_key
 from storage.catalog.objects import Constraint, KeyPart, Locale, Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import KeyColumn
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 Values = tuple[Any, ...]
 Convert = Callable[[Any, "Context"], Any]

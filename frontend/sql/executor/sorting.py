@@ -16,13 +16,11 @@ from functools import cmp_to_key
 from heapq import merge
 from itertools import chain, islice
 from operator import itemgetter, length_hint
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.sql.executor.spilling import rows_per_chunk
+from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.temporary_files import Place, TemporaryFile, TemporaryFiles
-
-if TYPE_CHECKING:
-    from frontend.sql.executor.state import ExecutionState
 
 EMPTY: list[Any] = []
 SORT_RUN = 4096  # Rows sorted without yielding, which takes 1 to 3 ms.

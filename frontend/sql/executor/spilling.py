@@ -26,13 +26,10 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from io import BytesIO
 from itertools import chain
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
-from frontend.sql.executor.state import size_of
+from frontend.sql.executor.state import ExecutionState, size_of
 from frontend.sql.executor.temporary_files import Place, TemporaryFile, TemporaryFiles
-
-if TYPE_CHECKING:
-    from frontend.sql.executor.state import ExecutionState
 
 EMPTY: list[Any] = []
 CHUNK_BYTES = 64 << 10

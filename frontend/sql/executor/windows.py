@@ -18,19 +18,17 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from functools import partial
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.builtin.registry import WindowFunction, WindowPartition
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql.executor.sorting import SortOrder, sort_rows
+from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.window_offsets import check_offset
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
 from frontend.sql.executor.window_streams import compute_on_disk
 from storage.optimizations import ENABLED
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from frontend.sql.executor.state import ExecutionState
 
 EMPTY: list[Any] = []
 ROWS_PER_YIELD = 512

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.procs import ROUTINE_PREFIX
+from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_oid
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.catalog import Catalog
+from storage.catalog.catalog import Catalog
 
 _COMMUTED = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 _NO_COLUMNS: frozenset[int] = frozenset()

@@ -11,17 +11,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from frontend.evaluation.context import Context
 from frontend.sql.executor.key_ranges import UNBOUNDED
 from frontend.sql.functions.comparison_operators import comparable_timestamp
 from frontend.sql.plan.physical import Conversion
 from frontend.types import oids
 from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, context_zone, is_infinite_timestamp
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 _DATETIMES = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 _SURROGATES = range(0xD800, 0xE000)

@@ -21,6 +21,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import as_key, is_key
 from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 from frontend.sql.executor.gin import operator_class
 from frontend.sql.executor.key_types import is_key_compatible, part_column, row_key_columns
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
@@ -253,8 +254,6 @@ def _bind_parts(
 
 
 def _bound(table: Table, catalog: Catalog, text: str, kind: Any) -> logical.Expression:
-    from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
-
     node = stored_expression(catalog, text)
     bound = bind_expression(node, catalog, STORED_PATH, plain_context(catalog), kind, table=table)
     # Normalize COLLATE and NOT as `rewrite` does for statement conditions.

@@ -4,24 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import compress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size, value_bytes
+from frontend.evaluation.routines import CallSite
+from frontend.evaluation.trigger_data import Row
 from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.types import POLYMORPHIC, stored_fields
 from frontend.sql.routines import aggregates, plpgsql, sql_functions
 from frontend.sql.routines.signatures import Body, call_types, direct_call
 from frontend.types import oids
 from frontend.types.representations import checked_encoder
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Routine, Table, View
 from storage.encoding.records import record_class_for
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from frontend.evaluation.routines import CallSite
-    from frontend.evaluation.trigger_data import Row
-    from storage.catalog.catalog import Catalog
 
 
 def validate(context: Context, routine: Routine) -> None:

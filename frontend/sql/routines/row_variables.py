@@ -7,17 +7,15 @@ therefore follow when a field is added or dropped. PostgreSQL needs nothing like
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.types.arrays import map_elements
 from frontend.types.registry import type_by_oid
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column
 from storage.encoding.records import record_class_for
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.catalog import Catalog
-    from storage.catalog.objects import Column
 
 
 def has_fields(catalog: Catalog, type_oid: int) -> bool:

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from frontend.builtin.lookup import proc_of
+from frontend.evaluation.context import Context
 from frontend.evaluation.routines import CallSite
 from frontend.sql.binder.calls import concrete_type, output_columns
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
 from frontend.sql.system_catalog import registry
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.objects import Routine
+from storage.catalog.objects import Routine
 
 Body = Callable[[Any, "Context", Sequence[Any]], Any]
 """A compiled routine: a function from (`sites.Session`, its context, the values of the input parameters) to the result.

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql import binder
 from frontend.sql.binder.coercion import can_coerce, coerce_to, unknown_to_text
@@ -22,12 +23,9 @@ from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.signatures import Body, CallTypes
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Routine
 from storage.catalog.references import written_text
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.catalog import Catalog
-    from storage.catalog.objects import Routine
 
 _NO_RESULT = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING."
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Sequence
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.builtin.keywords import quote_string
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
 from frontend.settings.settings import parse_boolean
 from frontend.sql.binder.types import Types
@@ -26,10 +27,7 @@ from frontend.sql.routines.stack import add_stack
 from frontend.types import oids
 from frontend.types.arrays import flatten
 from storage.catalog.objects import Routine
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.encoding.records import Record
+from storage.encoding.records import Record
 
 ROUNDS_PER_TICK = 256
 """The number of rounds of a loop after which it checks for cancellation and the end of its time slice."""

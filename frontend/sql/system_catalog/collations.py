@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.types import oids
@@ -18,11 +19,8 @@ from frontend.types.collations import (
     collation_names,
     with_version,
 )
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import PG_CATALOG_OID, Collation, Database
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.catalog import Catalog
 
 _UTF8, _ANY_ENCODING = 6, -1
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence as Items
-from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.lookup import functions_named
+from frontend.evaluation.context import Context
+from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression, is_call
 from frontend.sql.deparse.stored_text import current_text, parsed_expression, private_tree
 from frontend.sql.parser import ast
@@ -38,9 +39,6 @@ from storage.catalog.objects import (
     UserType,
     View,
 )
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
 
 _ACTIONS = {"a": "", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
 _REG_CONSTANT = re.compile(r""""[^"]*"|(\bE)?'((?:[^']|'')*)'(::reg\w+)?""")
@@ -99,8 +97,6 @@ def _with_short_types(context: Context, text: str) -> str:
 
 def type_text(context: Context, oid: int, typmod: int | None = None) -> str:
     """Return a type's name as format_type does, schema-qualified unless it is visible in the search path."""
-    from frontend.sql.binder.types import Types
-
     return Types(context.catalog).written(oid, context.search_path, typmod)
 
 

@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from copy import deepcopy
 from itertools import count
-from typing import TYPE_CHECKING
 
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.procs import Operator
+from frontend.evaluation.context import Context
 from frontend.sql.binder import bind_stored
 from frontend.sql.binder.resolution import resolve_operator
 from frontend.sql.binder.statement import StatementBinding, Variables
@@ -23,10 +24,6 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Domain, Table, View
-
-if TYPE_CHECKING:
-    from frontend.builtin.procs import Operator
-    from frontend.evaluation.context import Context
 
 
 class Inspection(StatementBinding):

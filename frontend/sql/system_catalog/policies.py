@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from frontend.access.privileges import is_secured
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
 from frontend.sql.deparse.stored_text import shown
@@ -46,8 +47,6 @@ def _pg_policies(context: Context) -> Iterator[Row]:
 @scalar("row_security_active(oid)", "row_security_active(text)", context=True)
 def row_security_active(context: Context, relation: int | str) -> bool | None:
     """Check whether the table's policies apply to the current role. Return NULL for an unknown OID."""
-    from frontend.access.privileges import is_secured
-
     if isinstance(relation, str):
         relation = int(type_by_oid(oids.REGCLASS).input(relation, -1, context))
     item = context.authority.objects.get(relation)

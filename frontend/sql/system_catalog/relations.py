@@ -17,6 +17,8 @@ from frontend.builtin.procs import operator_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.definitions import parse_query
+from frontend.sql.binder.queries import bind_query
+from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import acl_texts
@@ -582,9 +584,6 @@ _TOKEN_ESCAPES = re.compile(r'[ \n\t(){}\\]|^[<"0-9]|^[+-](?=[0-9.])')
 
 def _query_tree(context: Context, view: AnyView) -> str:
     """Return a view's pg_rewrite.ev_action: a node tree with only the target list and each column's origin."""
-    from frontend.sql.binder.queries import bind_query
-    from frontend.sql.binder.statement import StatementBinding
-
     binding = StatementBinding(context.catalog, (), registry, context)
     binding.row_security = False
     try:

@@ -6,9 +6,9 @@ The catalog stores the body nearly as it was written. Binding it tells what Post
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql import binder
 from frontend.sql.binder.column_names import NO_NAME
 from frontend.sql.binder.references import parameters_of
@@ -22,10 +22,7 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.walk import expressions_of
 from frontend.sql.system_catalog.object_ddl import remove_visible_schemas, shortened
 from frontend.sql.system_catalog.operator_schemas import Inspection, qualify_operators
-
-if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
-    from storage.catalog.objects import Routine
+from storage.catalog.objects import Routine
 
 _SHOW_CASTS = (logical.Call, logical.CaseExpression, logical.Coalesce, logical.MinMax)
 """The expressions whose operands are printed with their implicit casts."""

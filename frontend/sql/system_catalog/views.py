@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import index_definition, schema_name, view_definition
@@ -36,8 +37,6 @@ def _pg_tables(context: Context) -> Iterator[Row]:
 
 def _system_relations(kind: str) -> Iterator[Row]:
     """Yield (schema, name, tablespace) of PostgreSQL's system tables (kind "r") or views (kind "v")."""
-    from frontend.builtin import catalog_rows
-
     schemas = {oid: name for name, oid in registry.SYSTEM_SCHEMAS.items()}
     for row in catalog_rows.system_class_rows():
         if row[16] == kind:

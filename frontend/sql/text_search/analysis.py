@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from importlib import import_module
-from typing import TYPE_CHECKING
+from types import ModuleType
 
 from frontend.evaluation.context import Context
 from frontend.sql.text_search import objects
@@ -18,9 +18,6 @@ from frontend.types.tsquery import AND, NOT, OR, PHRASE, Node, Operation, Term, 
 from frontend.types.tsvector import LEXEME_BYTES_MAX, OCCURRENCES_MAX, POSITION_MAX
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import TextSearchConfiguration, TextSearchDictionary
-
-if TYPE_CHECKING:
-    from types import ModuleType
 
 _CACHED_WORDS_MAX = 30_000
 _Definition = tuple[int, str, tuple[tuple[str, str], ...]]

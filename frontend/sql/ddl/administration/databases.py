@@ -13,7 +13,6 @@ database is gone (`frontend.session.protocol.dropped_databases`).
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -24,16 +23,13 @@ from frontend.sql.ddl.administration.templates import copy_database
 from frontend.sql.ddl.arguments import locales
 from frontend.sql.ddl.arguments.setting_values import changed_settings
 from frontend.sql.ddl.arguments.utility_options import boolean_option
-from frontend.sql.ddl.environment import Work, as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, as_generator, executes
 from frontend.sql.ddl.kinds import ObjectKind, implements
 from frontend.sql.functions.system.signals import pg_terminate_backend
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Option
 from frontend.types.encodings import find_encoding
 from storage.catalog.objects import DATABASE_OID, TEMPLATE0_OID, Database, Role
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps
-    from frontend.sql.parser.ast import Option
 
 PAUSES_SECONDS = (0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.037) + (0.1,) * 49
 """The pauses, 5 s in total, between checks for other sessions, so that a client need not wait after closing its

@@ -8,7 +8,6 @@ functions with that schema.
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -16,7 +15,7 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps, as_generator, executes
 from frontend.sql.ddl.grants import privileges
 from frontend.sql.ddl.kinds import RecordKind, implements
 from frontend.sql.ddl.tables import views
@@ -25,9 +24,6 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from frontend.sql.system_catalog.initial_objects import PLPGSQL
 from storage.catalog.objects import Extension, ExtensionType, View
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps
 
 
 @executes(ast.CreateExtension)

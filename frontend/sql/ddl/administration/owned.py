@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -14,7 +13,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.administration.publications import change_publication_owner
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import default_privileges, role_grants
 from frontend.sql.parser import ast
 from storage.catalog.objects import (
@@ -31,9 +30,6 @@ from storage.catalog.objects import (
     Table,
     View,
 )
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 
 @executes(ast.ReassignOwned)

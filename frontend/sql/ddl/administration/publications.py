@@ -8,7 +8,7 @@ receive.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple, NoReturn
+from typing import NamedTuple, NoReturn
 
 import msgspec
 
@@ -23,12 +23,13 @@ from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.compiler.row_functions import row_test
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.utility_options import boolean_option
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import RecordKind, implements, missing
 from frontend.sql.ddl.stored.canonical import canonical_text
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
 from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Option
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.publications import bound_filter, is_publishable
 from storage.catalog.objects import (
@@ -43,10 +44,6 @@ from storage.catalog.objects import (
     Table,
     is_temporary,
 )
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser.ast import Option
 
 
 class _Named(NamedTuple):

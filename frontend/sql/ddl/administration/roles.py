@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
 
 import msgspec
 
@@ -18,17 +18,14 @@ from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import DPU_PER_MINUTE, definitions
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.setting_values import changed_settings, written_value
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import role_grants
 from frontend.sql.ddl.kinds import ObjectKind, implements
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Option
 from frontend.types.catalog_timestamps import to_catalog_timestamp
 from frontend.wire.auth.scram import SCRAM, VERIFIER_LENGTH_MAX, make_verifier, parse_verifier, password_matches
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser.ast import Option
 
 _FLAGS = {
     "superuser": "superuser",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -11,16 +11,12 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import steps_as
 from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment, Steps
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import RecordKind, implements
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Schema, is_temporary
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps
 
 
 def create_schema(

@@ -10,7 +10,7 @@ the object but no grant option gets a warning; a role that holds no privilege ge
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -39,13 +39,10 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.routine_names import KINDS, find_function
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, Steps, as_generator, executes
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import BuiltinAcl, Domain, Index, Routine, Schema, Sequence, Table, UserType, View
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps
 
 LABEL_CHARACTERS_MAX = 2**20
 """Bounds the time for decoding a security label, which cannot yield."""

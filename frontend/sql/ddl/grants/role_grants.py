@@ -8,21 +8,18 @@ revokes them too.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from frontend.access.memberships import best_grantor, has_privileges_of, is_admin_of, is_superuser, roles_of
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Option
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OWNER_ROLE_OID, Membership, Role
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser.ast import Option
 
 
 class GrantOptions(NamedTuple):

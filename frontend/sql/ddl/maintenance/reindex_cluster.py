@@ -10,7 +10,8 @@ rows under that key. The index that CLUSTER records for a table is stored and sh
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -18,21 +19,16 @@ from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.utility_options import boolean_option
-from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, executes
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.ddl.table_parts.indexes import rebuild_index
 from frontend.sql.ddl.tables import partitions
 from frontend.sql.ddl.tables.storage_options import own_index, require_valid
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Option
 from frontend.types.collations import with_version
 from storage.catalog.objects import Column, Index, KeyPart, Table
 from storage.catalog.partitions import subtree
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser.ast import Option
 
 WithLocale = TypeVar("WithLocale", Column, KeyPart)
 

@@ -7,13 +7,11 @@ versions. VACUUM FULL rewrites only the tables that have dropped columns, whose 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from frontend.errors import SqlError
 from frontend.settings.settings import kilobytes
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.utility_options import boolean_option
-from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, executes
 from frontend.sql.ddl.maintenance.sampler import REMOTE_SAMPLE_ROWS, Sampler
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.parser import ast
@@ -23,9 +21,6 @@ from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from storage.catalog.objects import Index, Sequence, Table, View
 from storage.catalog.partitions import leaves
 from storage.encoding import keys
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
 
 CHUNK_ROWS = 512
 

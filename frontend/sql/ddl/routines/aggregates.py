@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -23,7 +22,7 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.routine_names import shown_signature
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.routines.routines import (
     invalid,
     parallel_safety,
@@ -36,9 +35,6 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from storage.catalog.objects import Routine
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 _FUNCTIONS = ("sfunc", "finalfunc", "combinefunc", "msfunc", "minvfunc", "mfinalfunc")
 _TEXTS = ("initcond", "minitcond", "sspace", "msspace", "sortop", "finalfunc_modify", "mfinalfunc_modify")

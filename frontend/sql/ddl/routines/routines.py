@@ -7,7 +7,7 @@ ATOMIC) is stored with qualified names, like a view, and the objects that it use
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.routine_names import find_function, missing_part, require_routine, shown_signature
 from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.ddl.dependencies import DropTarget, Removal
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import ObjectKind, change_member_owner, implements
 from frontend.sql.ddl.stored import expressions, standard_bodies
@@ -29,9 +29,6 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
 from storage.catalog.objects import Parameter, Routine, is_temporary
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 ARGUMENTS_MAX = 100
 

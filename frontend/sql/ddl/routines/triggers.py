@@ -7,7 +7,7 @@ trigger also holds its constraint. `frontend.sql.compiler.triggers` fires them.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -20,7 +20,7 @@ from frontend.sql.binder.scopes import SYSTEM_COLUMNS
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.triggers import bind_condition
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import ObjectKind, implements, missing_on_relation, skip_missing
 from frontend.sql.ddl.stored.canonical import Word, canonical_text
 from frontend.sql.parser import ast
@@ -32,9 +32,6 @@ from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from storage.catalog.objects import FIRST_USER_OID, Constraint, MaterializedView, Relation, Table, Trigger, View
 from storage.catalog.partitions import column_numbers, partitions_of, references_to, subtree
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 _ORDER = ("INSERT", "DELETE", "UPDATE", "TRUNCATE")
 """The order in which PostgreSQL prints a trigger's operations."""

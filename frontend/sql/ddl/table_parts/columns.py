@@ -6,7 +6,7 @@ CHECK, REFERENCES). The caller adds those constraints after all columns exist.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -14,6 +14,7 @@ from frontend.access.privileges import denied
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.types import POLYMORPHIC, Types
+from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.sequences import SERIAL_TYPES, next_value_expression, owned_sequence
 from frontend.sql.parser import ast
@@ -25,9 +26,6 @@ from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import is_supported
 from storage.catalog.objects import FIRST_USER_OID, Column, Sequence, Table
 from storage.catalog.type_oids import is_user_type
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 COLUMNS_MAX = 1600
 SYSTEM_COLUMN_NAMES = frozenset({"ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"})

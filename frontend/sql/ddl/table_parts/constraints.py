@@ -8,7 +8,8 @@ index.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal, cast
+from collections.abc import Sequence
+from typing import Literal, cast
 
 import msgspec
 
@@ -18,9 +19,11 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, checked_options
+from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import indexes, table_rewrite
+from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
 from storage.catalog.objects import (
     Column,
@@ -34,12 +37,6 @@ from storage.catalog.objects import (
 )
 from storage.catalog.partitions import subtree
 from storage.optimizations import ENABLED
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from frontend.sql.ddl.environment import DdlEnvironment, Work
-    from frontend.sql.parser import ast
 
 Action = Literal["a", "r", "c", "n", "d"]
 _ACTIONS: dict[str, Action] = {

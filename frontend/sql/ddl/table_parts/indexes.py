@@ -7,7 +7,7 @@ CONCURRENTLY or ASYNC, the transaction creates only the catalog record and a bac
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Collection, Sequence
 
 import msgspec
 
@@ -22,6 +22,7 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import index_jobs, table_rewrite, vector_indexes
 from frontend.sql.ddl.table_parts.columns import resolve_collation
@@ -42,11 +43,6 @@ from frontend.types.collations import collation_names, key_locale
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
 from storage.catalog.type_oids import LQUERY_OID, LTREE, form_of
 from storage.encoding import keys
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
-
-    from frontend.sql.ddl.environment import DdlEnvironment, Work
 
 KEY_COLUMNS_MAX = 32
 _SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)

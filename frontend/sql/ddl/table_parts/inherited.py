@@ -7,12 +7,11 @@ partition already has becomes the copy.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import constraints, indexes, table_rewrite
@@ -21,9 +20,6 @@ from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Relation, Table
 from storage.catalog.partitions import column_numbers, partitions_of
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment, Work
 
 
 def column_copy(column: Column, number: int) -> Column:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from bisect import insort
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from msgspec.structs import replace
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import indexes
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
@@ -23,9 +24,6 @@ from frontend.types.representations import checked_value
 from storage.catalog.objects import MAXVALUE, MINVALUE, Column, KeyPart, Partition, PartitionKey, Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import encode_value
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 KEY_PARTS_MAX = 32
 

@@ -8,7 +8,8 @@ the meantime. A new sequence also gets a new generation, because a rolled-back s
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence as Items
+from typing import Any
 
 import msgspec
 
@@ -16,16 +17,11 @@ from frontend.builtin.keywords import quote_literal
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.parser import ast
 from frontend.types import oids
 from storage.catalog.objects import Sequence, Table, View, is_temporary
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence as Items
-
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 _LIMITS = {oids.INT2: (-(2**15), 2**15 - 1), oids.INT4: (-(2**31), 2**31 - 1), oids.INT8: (-(2**63), 2**63 - 1)}
 _TYPE_NAMES = {oids.INT2: "smallint", oids.INT4: "integer", oids.INT8: "bigint"}

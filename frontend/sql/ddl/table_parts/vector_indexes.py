@@ -6,15 +6,11 @@ checks them, so that a dump loads into PostgreSQL.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from frontend.builtin.extensions import VECTOR_CLASSES
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
-
-if TYPE_CHECKING:
-    from storage.catalog.catalog import Catalog
+from storage.catalog.catalog import Catalog
 
 _DIMENSIONS_MAX = {"vector": 2000, "halfvec": 4000, "bit": 64_000}
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import msgspec
 
@@ -11,15 +11,12 @@ from frontend.builtin.lookup import index_calls_routine
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, checked_options
-from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.environment import DdlEnvironment, Steps, executes
 from frontend.sql.ddl.table_parts import index_jobs, inherited, table_rewrite
 from frontend.sql.ddl.table_parts.indexes import attach, check_features, check_method, index_record
 from frontend.sql.parser import ast
 from storage.catalog.objects import IndexMethod, Table, is_temporary
 from storage.catalog.partitions import subtree
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps
 
 
 @executes(ast.CreateIndex)

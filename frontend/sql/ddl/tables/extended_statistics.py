@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import MemberKind, implements, missing, skip_missing
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
@@ -18,11 +18,6 @@ from frontend.sql.parser.commands.statistics import AlterStatistics, CreateStati
 from frontend.sql.system_catalog.extended_statistics import KINDS
 from frontend.sql.system_catalog.relations import default_operator_class
 from storage.catalog.objects import ExtendedStatistics, Table
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 DIMENSIONS_MAX = 8
 TARGET_MAX = 10_000

@@ -11,7 +11,7 @@ result. CDC consumers do not receive these rows.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -20,16 +20,13 @@ from frontend.sql.binder.definitions import parse_query, stored_tree
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import TABLE_OPTIONS, checked_options
-from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.table_rewrite import RowSink, as_owner, while_rewriting
 from frontend.sql.ddl.tables.tables import query_columns
 from frontend.sql.parser import ast
 from storage.catalog.objects import MaterializedView, Table, is_temporary
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps
 
 
 @executes(ast.CreateMaterializedView)

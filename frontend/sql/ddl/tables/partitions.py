@@ -6,7 +6,7 @@ with concurrent writes that commit first, and writes its record, which conflicts
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -19,6 +19,7 @@ from frontend.sql.compiler.foreign_keys import parent_finder
 from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import names
+from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.table_parts import inherited, partition_keys, table_rewrite
 from frontend.sql.ddl.table_parts.columns import DefinedColumn, define_column
@@ -30,11 +31,6 @@ from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Column, Index, MaterializedView, PartitionKey, Table, is_temporary
 from storage.catalog.partitions import ancestors, column_numbers, leaves, references_to, subtree
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from frontend.sql.ddl.environment import DdlEnvironment, Work
 
 _VIOLATED = 'partition constraint of relation "{}" is violated by some row'
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from copy import deepcopy
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -22,7 +22,7 @@ from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSourc
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import ObjectKind, implements, missing_on_relation, skip_missing
 from frontend.sql.ddl.stored.canonical import canonical_text, spell_out
 from frontend.sql.ddl.stored.view_text import qualify_expression
@@ -32,9 +32,6 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Policy, Table
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 PUBLIC = 0
 

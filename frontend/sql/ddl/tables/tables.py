@@ -7,7 +7,7 @@ the same function that ALTER TABLE uses. Expressions are bound after all columns
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Sequence as Items
 
 import msgspec
 
@@ -16,7 +16,7 @@ from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import TABLE_OPTIONS, checked_options, without_oids
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, QueryRun, Steps, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import KINDS
 from frontend.sql.ddl.table_parts import constraints, indexes, partition_keys
@@ -33,15 +33,10 @@ from frontend.sql.ddl.table_parts.sequences import owned_sequence
 from frontend.sql.ddl.table_parts.table_rewrite import RowSink
 from frontend.sql.ddl.tables import partitions
 from frontend.sql.parser import ast
+from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.collations import with_version
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence as Items
-
-    from frontend.sql.ddl.environment import DdlEnvironment, QueryRun, Steps
-    from frontend.sql.plan import logical
 
 
 @executes(ast.CreateTable)

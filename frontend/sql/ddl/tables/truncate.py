@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from frontend.errors import SqlError
@@ -13,16 +11,13 @@ from frontend.sql.binder.write_targets import new_row_ids
 from frontend.sql.compiler.foreign_keys import finish_statement
 from frontend.sql.compiler.triggers import EventQueue, Firing, Triggers
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.environment import DdlEnvironment, Steps, executes
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.ddl.table_parts.sequences import restarted
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table
 from storage.catalog.partitions import ancestors, subtree
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps
 
 
 @executes(ast.Truncate)

@@ -7,8 +7,6 @@ and ALTER to check.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from frontend.errors import SqlError
@@ -17,7 +15,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.binder.updatable_views import require_checkable
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import VIEW_OPTIONS, checked_options
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.columns import derived_collation, require_usage
@@ -26,9 +24,6 @@ from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.collations import C_COLLATIONS, collation_names
 from storage.catalog.objects import C_LOCALE, Column, View, is_temporary
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 
 def _recursive(node: ast.CreateView) -> ast.Select:

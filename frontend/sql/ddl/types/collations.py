@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -11,16 +10,13 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.locales import LOCALE_HINT, refreshed, standard_tag
 from frontend.sql.ddl.arguments.utility_options import boolean_option
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import MemberKind, implements, missing
 from frontend.sql.parser import ast
 from frontend.types import collations
 from frontend.types.collations import DEFAULT_COLLATION, check_locale_name, with_version
 from frontend.types.collators import Collator
 from storage.catalog.objects import PG_CATALOG_OID, Collation, Locale, Schema, is_temporary
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 _OPTIONS = ("from", "locale", "lc_collate", "lc_ctype", "provider", "deterministic", "rules", "version")
 _ENCODING = ' for encoding "UTF8"'

@@ -7,8 +7,6 @@ tables that use the type.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from frontend.access.privileges import not_owner
@@ -16,19 +14,16 @@ from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import DropTarget, Removal, users_of
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.stored.attributes import refresh_column_fields
 from frontend.sql.ddl.table_parts.columns import column_type
 from frontend.sql.ddl.types.user_types import require_free_name, require_type
 from frontend.sql.parser import ast
 from storage.catalog import type_oids
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, CompositeType, Domain, Table, UserMultirange, UserRange
 from storage.catalog.references import ValueReference, definitions_of, references_of
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
-    from storage.catalog.catalog import Catalog
 
 
 @executes(ast.CreateComposite)

@@ -8,7 +8,6 @@ depends on the old version of the domain and gets a schema conflict (OC001).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -17,7 +16,7 @@ from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.domains import constraint_test, domains_of, value_row
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import executes
+from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import ObjectKind, implements
 from frontend.sql.ddl.stored import expressions
@@ -26,13 +25,10 @@ from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.ddl.table_parts.columns import refuse_unstorable, require_usage, resolve_collation
 from frontend.sql.ddl.types.user_types import require_free_name, require_type
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Expression
 from frontend.sql.system_catalog import registry
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser.ast import Expression
 
 
 @executes(ast.CreateDomain)

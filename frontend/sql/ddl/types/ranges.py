@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from frontend.builtin import catalog_rows
 from frontend.builtin.procs import procs_by_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.table_parts.columns import require_usage, resolve_collation
 from frontend.sql.ddl.types.user_types import require_free_name
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import TypeName
 from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
@@ -21,10 +20,6 @@ from frontend.types.characters import truncate_name
 from frontend.types.collations import key_locale
 from storage.catalog import type_oids
 from storage.catalog.objects import Schema, UserMultirange, UserRange
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser.ast import TypeName
 
 _OPTIONS = ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")
 

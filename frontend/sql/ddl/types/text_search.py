@@ -7,13 +7,13 @@ altering a configuration does not rebuild the indexes and generated columns that
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import MemberKind, implements
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.object_names import split_name
@@ -29,9 +29,6 @@ from storage.catalog.objects import (
     TextSearchObject,
     is_temporary,
 )
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 _RECORDS: dict[str, type[TextSearchObject]] = {name: kind for kind, name in objects.KIND_NAMES.items()}
 """The record classes by the names that statements use."""

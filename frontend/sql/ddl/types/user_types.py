@@ -7,14 +7,13 @@ policies and views are stored as text, such as `'sad'::public.mood`. Renaming a 
 from __future__ import annotations
 
 from struct import Struct
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import MemberKind, change_member_owner, implements, missing
 from frontend.sql.parser import ast
@@ -32,9 +31,6 @@ from storage.catalog.objects import (
     UserType,
     View,
 )
-
-if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
 
 LABEL_BYTES_MAX = 63
 _REAL = Struct("f")

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named
 from frontend.sql.parser.productions import production
-
-if TYPE_CHECKING:
-    from frontend.sql.parser.queries import Parser
+from frontend.sql.parser.queries import Parser
 
 
 @production("create collation")

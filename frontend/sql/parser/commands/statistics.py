@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named
 from frontend.sql.parser.commands.tables import parse_key_expression
 from frontend.sql.parser.productions import production
-
-if TYPE_CHECKING:
-    from frontend.sql.parser.queries import Parser
+from frontend.sql.parser.queries import Parser
 
 
 class CreateStatistics(ast.Statement):
