@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -32,6 +33,7 @@ class CompoundStatement(NamedTuple):
     was_alone: bool
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class CurrentStatement:
     """The state of a session's running statement, and of those that enclose it.
 
@@ -44,34 +46,20 @@ class CurrentStatement:
             that changes such state first adds a callback, unless one with that name exists.
     """
 
-    __slots__ = (
-        "_block", "_constraints", "_draft_before", "_services", "_modes", "_participants", "_participants_before",
-        "_savepoints", "_settings", "compounds", "is_alone", "is_nested", "refuses_ddl", "restorers",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        block: Block,
-        services: Services,
-        settings: Settings,
-        modes: TransactionModes,
-        constraints: DeferredConstraints,
-        participants: Participants,
-        savepoints: Savepoints,
-        restorers: Restorers,
-    ) -> None:
-        self._block = block
-        self._services = services
-        self._settings = settings
-        self._modes = modes
-        self._constraints = constraints
-        self._participants = participants
-        self._savepoints = savepoints
-        self.is_alone = self.is_nested = self.refuses_ddl = False
-        self._draft_before: DraftMark | None = None
-        self._participants_before: tuple[int, ...] | None = None
-        self.restorers = restorers
-        self.compounds: list[CompoundStatement] = []
+    _block: Block
+    _services: Services
+    _settings: Settings
+    _modes: TransactionModes
+    _constraints: DeferredConstraints
+    _participants: Participants
+    _savepoints: Savepoints
+    restorers: Restorers
+    compounds: list[CompoundStatement] = field(default_factory=list)
+    is_alone: bool = False
+    is_nested: bool = False
+    refuses_ddl: bool = False
+    _draft_before: DraftMark | None = None
+    _participants_before: tuple[int, ...] | None = None
 
     def begin(self) -> None:
         """Mark the start of a statement, so that `undo` can roll it back. Hot path."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,7 @@ def _bytes(kilobytes: int) -> int | None:
     return None if kilobytes < 0 else kilobytes << 10
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Limits:
     """The limits of one session, cached from its settings.
 
@@ -30,30 +32,18 @@ class Limits:
         idle_ms, idle_in_block_ms: Idle timeouts outside and inside a transaction block; 0 disables the timeout.
     """
 
-    __slots__ = (
-        "_block", "_connection", "_settings", "_tasks", "_timeout_seconds", "_timer", "_version", "files",
-        "hash_bytes_max", "idle_in_block_ms", "idle_ms", "work_bytes_max",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        settings: Settings,
-        block: TransactionBlock,
-        tasks: TaskRunner,
-        connection: Connection,
-        files: TemporaryFiles,
-    ) -> None:
-        self._settings = settings
-        self._block = block
-        self._tasks = tasks
-        self._connection = connection
-        self._version = -1
-        self._timer: Any = None
-        self._timeout_seconds = 0.0
-        self.files = files
-        self.work_bytes_max = self.hash_bytes_max = WORK_BYTES_MAX
-        self.idle_ms = 0
-        self.idle_in_block_ms = 0
+    _settings: Settings
+    _block: TransactionBlock
+    _tasks: TaskRunner
+    _connection: Connection
+    files: TemporaryFiles
+    work_bytes_max: int = WORK_BYTES_MAX
+    hash_bytes_max: int = WORK_BYTES_MAX
+    idle_ms: int = 0
+    idle_in_block_ms: int = 0
+    _version: int = -1
+    _timer: Any = None
+    _timeout_seconds: float = 0.0
 
     def refresh(self) -> None:
         """Reload the limits if the settings have changed."""

@@ -18,6 +18,7 @@ Hot path: `run_inline` and `write_inline`. `Session.run_extended_batch` duplicat
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
+from dataclasses import dataclass, field
 from time import perf_counter, thread_time
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Literal
@@ -82,6 +83,7 @@ class MustWait(Exception):
     """
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Runner:
     """Executes the statements of one session.
 
@@ -90,24 +92,16 @@ class Runner:
         state: The execution state that is reused by all statements that run in a single call.
     """
 
-    __slots__ = ("_block", "_context", "_limits", "_retry", "_throttle", "session", "state")
+    session: OffloadableSession
+    _block: TransactionBlock
+    _context: SessionContext
+    _limits: Limits
+    _retry: StatementRetry
+    _throttle: Throttle
+    state: ExecutionState = field(init=False)
 
-    def __init__(
-        self,
-        session: OffloadableSession,
-        block: TransactionBlock,
-        context: SessionContext,
-        limits: Limits,
-        retry: StatementRetry,
-        throttle: Throttle,
-    ) -> None:
-        self.session = session
-        self._block = block
-        self._context = context
-        self._limits = limits
-        self._retry = retry
-        self._throttle = throttle
-        self.state = ExecutionState(block.reader(), (), context)
+    def __post_init__(self) -> None:
+        self.state = ExecutionState(self._block.reader(), (), self._context)
 
     # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.errors import SqlError
@@ -44,25 +45,16 @@ class Savepoint(NamedTuple):
     ranges: tuple[tuple[bytes, bytes], ...] | None
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Savepoints:
     """The session's only savepoint stack."""
 
-    __slots__ = ("_block", "_constraints", "_modes", "_participants", "_settings", "stack")
-
-    def __init__(
-        self,
-        block: Block,
-        settings: Settings,
-        modes: TransactionModes,
-        constraints: DeferredConstraints,
-        participants: Participants,
-    ) -> None:
-        self._block = block
-        self._settings = settings
-        self._modes = modes
-        self._constraints = constraints
-        self._participants = participants
-        self.stack: list[Savepoint] = []
+    _block: Block
+    _settings: Settings
+    _modes: TransactionModes
+    _constraints: DeferredConstraints
+    _participants: Participants
+    stack: list[Savepoint] = field(default_factory=list)
 
     def __len__(self) -> int:
         return len(self.stack)
