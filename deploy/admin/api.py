@@ -141,7 +141,7 @@ class Inquiry(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Position(msgspec.Struct):
-    """Response with the position of the last applied event."""
+    """The journal's current position. The event log files may reach it slightly later."""
 
     position: int
 
