@@ -82,7 +82,8 @@ class Scan:
     """
 
     __slots__ = (
-        "__weakref__", "_database", "_first_live_keys", "_high", "_items", "_last", "_low", "_snapshot", "_suffix", "done",
+        "__weakref__", "_database", "_first_live_keys", "_high", "_items", "_last", "_low", "_snapshot", "_suffix",
+        "done",
     )  # fmt: skip
 
     def __init__(
