@@ -172,6 +172,10 @@ class Selects(Generator):
         if "numeric" not in kinds and chance.random() < 0.4:  # Equal numerics can differ in scale.
             places = ", ".join(str(place + 1) for place in range(len(kinds)))
             return f"{text} order by {places}{chance.choice(('', ' limit 5', ' limit 3 offset 2'))}", True
+        if "numeric" in kinds and " intersect " in text:  # PostgreSQL returns the value of the side that seems smaller.
+            columns = dict(zip("abcd", kinds, strict=False))
+            targets = ", ".join(f"trim_scale({name})" if kind == "numeric" else name for name, kind in columns.items())
+            text = f"select {targets} from ({text}) both_sides ({', '.join(columns)})"
         return text, False
 
     def _with(self, depth: int) -> tuple[str, bool]:
