@@ -130,11 +130,24 @@ _call_below = ctypes.CFUNCTYPE(None, _StackPadding)
 """Wraps a function so that it takes a `LOOP_BYTES_MAX`-byte argument, which C passes on the stack."""
 
 
+def _make_stacks() -> None:
+    """Start one stack for each switch to this greenlet.
+
+    A greenlet keeps the recursion depth and the C stack position at which it was first switched to. One that a deeply
+    nested routine had started, by waking another session, would leave no room for the sessions that reuse it.
+    """
+    while True:
+        switch_back()
+        _idle.stacks.append(Stack())
+        _idle.stacks[-1].switch()
+
+
 class _Idle(threading.local):
     """The idle greenlets of one thread. A greenlet cannot change threads."""
 
     def __init__(self) -> None:
         self.stacks: list[Stack] = []
+        self.maker = greenlet(_make_stacks)
 
 
 _idle = _Idle()
@@ -149,9 +162,12 @@ def take_stack(waiter: Waiter) -> Stack:
 
 
 def _new_stack() -> Stack:
-    stack = Stack()
-    _call_below(lambda _: stack.switch())(_StackPadding())  # A stack starts where it is first switched to.
-    return stack
+    maker = _idle.maker
+    maker.parent = getcurrent()
+    if not maker:  # It has not started, so the caller is the event loop's own greenlet.
+        _call_below(lambda _: maker.switch())(_StackPadding())
+    maker.switch()
+    return _idle.stacks.pop()
 
 
 def switch_back() -> None:
