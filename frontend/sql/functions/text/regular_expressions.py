@@ -9,9 +9,8 @@ r"""Translation of PostgreSQL's advanced regular expressions (AREs; manual, 9.7.
 * **Match selection.** PostgreSQL picks the longest match at the leftmost start, or the shortest if the first quantifier
   is non-greedy, whereas the engines pick the first alternative that succeeds. The parser detects patterns where this
   can differ: alternatives that may start with the same character, a mix of greedy and non-greedy quantifiers, or a
-  repetition that can consume the start of a later optional part. For those, `frontend.sql.functions.text.regex_engine`
-      determines
-  the end of the match before it captures groups.
+  choice between strings together with another choice, as in `.?(ab)*`. For those, `regex_engine` determines the end of
+  the match before it captures groups.
 * **Running time.** RE2 uses finite automata, as PostgreSQL does. It lacks back references and look-around, so such
   patterns go to `re`, which backtracks and can take arbitrarily long. `re` can be interrupted, and the caller is
   responsible for doing so.
@@ -147,7 +146,6 @@ class Node:
         ways: The number of ways in which `re` can try to match the node from one position. An unbounded
             repetition counts as UNBOUNDED_WAYS.
         ways_at_end: Like `ways`, but for the case that nothing after the node can fail.
-        repeats: Whether the node is a variable repetition of something other than a single character.
         capture: The group number if the node is a capturing group, otherwise 0.
         set_source: The contents of a bracket expression equivalent to `single`, or "" if there is none.
     """
@@ -162,7 +160,6 @@ class Node:
     last: frozenset[int] = frozenset()
     ways: int = 1
     ways_at_end: int = 1
-    repeats: bool = False
     capture: int = 0
     set_source: str = ""
     kind: str = "piece"
@@ -217,6 +214,8 @@ class _Parser:
         self.groups_opened = 0
         self.groups_closed: set[int] = set()
         self.overlapping_branches = False
+        self.choice_count = 0  # alternations and repetitions
+        self.chooses_strings = False  # one of them is not about single characters
         self.saw_short = False
         self.saw_long = False
         self.lookarounds = 0  # The number of look-around groups currently open.
@@ -318,6 +317,8 @@ class _Parser:
             overlaps = overlaps or branch.nullable or bool(seen & branch.first)
             seen |= branch.first
         self.overlapping_branches = self.overlapping_branches or overlaps
+        self.choice_count += 1
+        self.chooses_strings = True
 
         def ways(each: list[int]) -> int:
             return min(WAYS_MAX, sum(each)) if overlaps else max(each)
@@ -358,7 +359,6 @@ class _Parser:
             width = _add_widths(width, part.width_max)
             ways = min(WAYS_MAX, ways * part.ways)
         prefers = next((part.prefers for part in parts if part.prefers), "")
-        self._detect_ambiguous_repetition(parts)
         return Node(
             _joined(parts),
             first,
@@ -371,15 +371,6 @@ class _Parser:
             ways=ways,
             ways_at_end=ways_at_end,
         )
-
-    def _detect_ambiguous_repetition(self, parts: list[Node]) -> None:
-        """Detect patterns such as `a?(ab)?`, where a first-match engine accepts `a` and misses the longer match."""
-        varying: frozenset[int] = frozenset()
-        for part in parts:
-            if part.repeats and varying & part.first:
-                self.overlapping_branches = True
-            if part.ways > 1 or part.repeats:
-                varying |= part.first
 
     def quantified(self) -> Node:
         if self.peek() in ("*", "+", "?"):
@@ -413,6 +404,8 @@ class _Parser:
         if high == 0:
             return Node(f"(?:{atom.source}){{0}}", frozenset(), True, 0, prefers)
         ways = _ways_of_repetition(atom, low, high)
+        self.choice_count += not fixed or atom.single is None  # A fixed count repeats the choices inside a group.
+        self.chooses_strings |= not fixed and atom.single is None
         if low and high is None and atom.nullable and atom.capture and atom.capture == self.groups_opened:
             self.groups_ending_empty.append(atom.capture)
         return Node(
@@ -424,7 +417,6 @@ class _Parser:
             last=atom.last,
             ways=ways,
             ways_at_end=1 if atom.single is not None else ways,
-            repeats=atom.single is None and not fixed,
         )
 
     def bounds(self) -> tuple[int, int | None, str] | None:
@@ -536,7 +528,6 @@ class _Parser:
             last=inner.last,
             ways=inner.ways,
             ways_at_end=inner.ways_at_end,
-            repeats=inner.repeats,
         )
 
     def escape(self) -> tuple[Node, bool]:
@@ -820,7 +811,9 @@ def compile_expression(pattern: str, flags: Flags = DEFAULT_FLAGS) -> Expression
         regular = parser.regular and not any(each in tree.source for each in (_WORD_BEGINS, _WORD_ENDS, _NO_BOUNDARY))
         regular = regular and linear(tree.source)
         mixed = parser.saw_long and parser.saw_short
-        needs_length_search = (mixed or parser.overlapping_branches) and (regular or not parser.looks_ahead)
+        # Repetitions of single characters are safe, because one that starts later never ends earlier.
+        is_ambiguous = parser.overlapping_branches or (parser.chooses_strings and parser.choice_count > 1)
+        needs_length_search = (mixed or is_ambiguous) and (regular or not parser.looks_ahead)
         ignores_case = flags.ignore_case and parser.refers_back
         depends_on_alphabet = parser.depends_on_alphabet or (ignores_case and flags.ctype is not ASCII)
         return Expression(

@@ -376,6 +376,7 @@ FUNCTIONS: list[tuple[str, list[tuple[Argument, ...]]]] = [
         ],
     ),
     ("regexp_substr(text,text)", [("foobar", "o."), ("a", "b")]),
+    ("regexp_substr(text,text)", [("\nab", "[^a]*.(ab)*"), ("abc", "a?(b|abc)"), ("abc", "a?((abc)?)")]),
     (
         "regexp_substr(text,text,int4,int4,text,int4)",
         [("foobarobo", "o(.)", "1", "2", "i", "1"), ("a", "a", "1", "1", "", "1"), ("a", "a", "1", "1", "g", "0")],
