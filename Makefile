@@ -46,7 +46,7 @@ CHECKED := tests/journal tests/storage tests/frontend/types tests/frontend/sql t
 check: lint
 	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)
 
-# Use four workers on two cores, because a test spends a third of its time waiting for a disk, a timer or a node.
+# Use four workers on two cores, because tests often wait for a disk, a timer or a node.
 test: $(VENV)/.test-ready
 	$(MAKE) -j2 lint pytest
 

@@ -155,7 +155,7 @@ def test_script(boreal: Server, script: Path) -> None:
 
 
 def test_the_layout_of_a_dump_keeps_every_clause() -> None:
-    """Unlike the rows of a query, its text on one line also shows clauses such as FOR UPDATE."""
+    """Compare the text with the one-line form, because a lost FOR UPDATE would not change the rows."""
     count = 0
     for query in (query for script in SCRIPTS for query in parse_script(script.read_text())):
         try:

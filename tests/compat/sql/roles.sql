@@ -195,3 +195,5 @@ SELECT 'roles_closed.missing'::regclass;
 SELECT to_regclass('roles_missing.hidden');
 -- connection main
 DROP SCHEMA roles_closed CASCADE;
+-- ADMIN OPTION applies only to memberships.
+REVOKE ADMIN OPTION FOR SELECT ON pg_class FROM PUBLIC;

@@ -10,7 +10,7 @@ template on another node is ordered after the copy.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import cache, partial
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import msgspec
@@ -23,6 +23,7 @@ from frontend.sql.ddl.sequence_allocator import state_row
 from frontend.sql.planner.statistics import statistics_key
 from frontend.transaction.write_buffer import ENTRY_PUT, INSERT
 from frontend.types import oids
+from frontend.types.arrays import map_elements
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -173,7 +174,7 @@ class _Values:
         if oid in _REFERENCES:
             return lambda value: self.numbers.get(value, value)
         if types.element(oid) and (element := self.renumberer(types.element(oid))):
-            return partial(_map_elements, element)
+            return lambda array: array and map_elements(element, array)
         if (ranges := types.range_type(oid) or types.multirange_type(oid)) and self.renumberer(ranges.subtype):
             return lambda value: value and _refuse(f'range type "{types.name(oid)}"')
         fields = [self.renumberer(field.type) for field in types.fields(oid) or ()]
@@ -196,10 +197,6 @@ class _Values:
         columns = (value_column(self.catalog, reference.type),)
         (value,) = table_decoder(columns)(bytes.fromhex(reference.value))
         return msgspec.structs.replace(reference, value=row_encoder(columns)([renumber(value)]).hex())
-
-
-def _map_elements(function: Callable[[Any], Any], value: Any) -> Any:
-    return [_map_elements(function, each) for each in value] if isinstance(value, list) else function(value)
 
 
 def _refuse(what: str) -> NoReturn:
