@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import sys
 import threading
 from collections.abc import Callable
 from contextvars import copy_context
@@ -168,6 +169,18 @@ def _new_stack() -> Stack:
         _call_below(lambda _: maker.switch())(_StackPadding())
     maker.switch()
     return _idle.stacks.pop()
+
+
+def require_stack() -> None:
+    """Raise RecursionError unless a fifth of the recursion limit is left.
+
+    Code whose depth a client controls calls this at each level. Otherwise the client could choose where the limit is
+    reached, such as halfway through a change of state that all sessions share. The rest suffices for nested
+    subqueries, which take more than five times as many frames to bind as to execute.
+    """
+    limit = sys.getrecursionlimit()
+    # Python refuses a limit below the current depth. No signal handler can run between the two calls of `map`.
+    any(map(sys.setrecursionlimit, (limit - limit // 5, limit)))
 
 
 def switch_back() -> None:

@@ -330,7 +330,7 @@ class PostgresConnection(asyncio.Protocol):
         elif self._mode == COPYING_IN:
             self._fail(SqlError("57014", "canceling statement due to user request"))
             self._complete_if_done()
-            self._continue()
+            self._yield_to_others()  # The caller may be another session's statement, on whose stack nothing may run.
 
     def drain(self) -> None:
         """Close the connection as soon as no transaction is open, or immediately if it is idle."""

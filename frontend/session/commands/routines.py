@@ -55,7 +55,7 @@ from storage import optimizations
 from storage.catalog.objects import Parameter, Routine
 from storage.encoding.records import Record, record_class_for
 from storage.optimizations import ENABLED
-from storage.waiting import ReadFailed
+from storage.waiting import ReadFailed, require_stack
 
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
@@ -73,10 +73,6 @@ Value = TypeVar("Value")
 Command = Callable[["Client", ast.Statement, str, Arguments], Generator[Signal, None, Any]]
 """A function that runs a utility statement, like `frontend.session.commands.dispatch.run`."""
 
-FRAMES_RESERVED = 1000
-"""A call raises 54001 if fewer Python frames are left, so that planning its statements does not run out of them."""
-
-UNCHECKED_DEPTH = 16
 ROWS_PER_CHECK = 100
 
 ATTEMPT_SECONDS = 0.003
@@ -295,8 +291,8 @@ class SessionRoutines:
             self._stay_in_node()
             if optimizations.check_plans:
                 _require_no_inspection()
-        elif depth > UNCHECKED_DEPTH:
-            _require_stack()
+        else:
+            require_stack()
         outer = self._view, self._is_read_only, self._may_commit
         self._is_read_only = routine.volatility != "v"
         if not self._is_read_only:
@@ -725,14 +721,6 @@ def _require_no_inspection() -> None:
     for frame in frames:
         if (module := frame.f_globals.get("__name__", "")).startswith(_INSPECTING):
             raise SqlError("XX000", f"a routine cannot run in {module}")
-
-
-def _require_stack() -> None:
-    try:
-        sys._getframe(max(sys.getrecursionlimit() - FRAMES_RESERVED, FRAMES_RESERVED // 2))
-    except ValueError:
-        return
-    raise _too_deep()
 
 
 def _cannot_retry(what: str) -> NoReturn:

@@ -67,7 +67,7 @@ def row_namespace(
     table: Table | None = None,
     privileges: RequiredPrivileges | None = None,
 ) -> NamespaceItem:
-    """Build a namespace item for the columns of one row, with column `ids` by attribute number.
+    """Build a namespace item for those columns of one row that have `ids`, which are by attribute number.
 
     `table` is reported to clients as the origin of the columns. If `privileges` is given, referencing a column requires
     the SELECT privilege on it.
@@ -77,7 +77,7 @@ def row_namespace(
     binding = query.binding
     scope = []
     for column in columns:
-        if column.dropped:
+        if column.dropped or column.number not in ids:
             continue
         identifier = ids[column.number]
         binding.owners[identifier] = query

@@ -25,6 +25,7 @@ from frontend.types.user_types import set_domain_check
 from storage.catalog.catalog import Catalog
 from storage.catalog.dependencies import CatalogDependencies, RecordingCatalog
 from storage.catalog.objects import Column, Constraint, Domain, Table
+from storage.waiting import require_stack
 
 
 class _Compiled(NamedTuple):
@@ -104,6 +105,7 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
     if isinstance(context, LiteralContext):
         context.has_skipped_check = True
         return value
+    require_stack()
     catalog = context.catalog
     key = oid, id(catalog.temporary_schema)
     found = _latest.get(key)

@@ -12,6 +12,7 @@ from typing import Any
 
 from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
+from storage.waiting import require_stack
 
 _BATCH_ROWS = 512
 
@@ -47,6 +48,7 @@ class CteRows:
         This is only for small plans, which are compiled to ordinary functions instead of generators.
         """
         if self._function is not None:
+            require_stack()
             self._rows, self._function = self._function(state, *self._arguments), None
         return self._rows
 
@@ -88,6 +90,7 @@ class CteRows:
     def _advance(self, state: ExecutionState) -> Any:
         """Cache and return the query's next batch, or return its next signal. Call with `yield from`."""
         assert self._function is not None
+        require_stack()
         if self._source is None:
             self._source = self._function(state, *self._arguments)
         batch = next(self._source, None)

@@ -7,8 +7,8 @@ rejects, so the exchange is implemented here and `scramp` provides only SASLprep
     SCRAM-SHA-256$<iterations>:<salt, base64>$<StoredKey, base64>:<ServerKey, base64>
 
 If the user does not exist or has no password, the exchange runs to completion against a mock verifier, so that the
-responses do not reveal which roles exist. The mock salt is derived from the user name and a per-process secret. All
-secrets are compared in constant time.
+responses do not reveal which roles exist. The mock salt is derived from the user name and a per-process secret, so
+comparing two nodes does reveal it (SECURITY.md). All secrets are compared in constant time.
 """
 
 from __future__ import annotations

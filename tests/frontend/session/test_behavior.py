@@ -13,6 +13,7 @@ from __future__ import annotations
 import socket
 import threading
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
@@ -668,6 +669,38 @@ def test_too_deeply_nested_expression_is_rejected(node: Server, terms: int) -> N
         with pytest.raises(errors.StatementTooComplex):
             connection.execute(f"select {' + '.join(['a'] * terms)} from {SCHEMA}.big limit 1".encode())
         assert connection.execute("select 1").fetchone() == (1,)
+
+
+def test_the_deepest_domain_check_has_stack_left(node: Server) -> None:
+    """Otherwise a role could make the stack overflow while a sequence or a lock is half changed."""
+
+    def fails(depth: int, brackets: int = 1) -> bool:
+        try:
+            connection.execute("select array[%s::int, %s::int]::deep is null", [depth, brackets])
+        except errors.StatementTooComplex:
+            return True
+        return False
+
+    with node.connect(options=f"-c search_path={SCHEMA}") as connection:
+        connection.execute(
+            "create domain deep as int[]; alter domain deep add check (case when value[1] > 0 "
+            "then array[value[1] - 1, value[2]]::deep is not null "
+            "else (repeat('[', value[2]) || repeat(']', value[2]))::jsonb is not null end)"
+        )
+        deepest = bisect_left(range(10_000), True, key=fails)
+        assert 1000 < deepest < 10_000
+        assert not fails(deepest - 20, brackets=500)
+
+
+@soak
+def test_the_objects_that_routines_roll_back_are_limited(node: Server) -> None:
+    create = f"create type {SCHEMA}.undone as enum {tuple(map(str, range(1000)))}"
+    attempt = f"begin {create}; raise 'undo'; exception when others then null; end"
+    with node.connect() as connection:
+        for _ in range(2):
+            connection.execute(f"do $$ begin for i in 1..60 loop {attempt}; end loop; end $$".encode())
+        with pytest.raises(errors.ProgramLimitExceeded, match="rolled back"):
+            connection.execute(f"do $$ begin loop {attempt}; end loop; end $$".encode())
 
 
 def test_set_constraints_applies_to_already_prepared_statements(node: Server) -> None:
