@@ -179,7 +179,7 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
             if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:
                 yield from table_rewrite.release_row_key(environment, table)
         touched = list(dict.fromkeys(draft.touched[start:]))
-        invariants.check(draft.catalog, before, touched)
+        invariants.check(draft, before, touched)
         definitions.add_references(environment, before, touched)
         _require_complete(draft, touched)
         _require_matching_partitions(before, draft.catalog, touched)

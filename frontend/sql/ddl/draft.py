@@ -134,13 +134,21 @@ def name_key(item: CatalogObject) -> bytes:
     """Return the storage key that reserves the object's name."""
     name = item.name.encode() + b"\x00"
     if isinstance(item, SchemaMember):
-        kind = f"{item.__struct_config__.tag}\x00".encode()
-        return b"".join(
-            [_MEMBER_NAME_PREFIX, _U32.pack(item.schema), kind, name, *map(_U32.pack, item.signature or ())]
-        )
+        return member_name_key(type(item), item.schema, item.name, item.signature or ())
     if isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
         return _DATABASE_NAME_PREFIX + _U32.pack(item.database) + _KINDS_IN_DATABASES[type(item)] + name
-    return _NAME_PREFIX + _U32.pack(_namespace_of(item)) + name
+    return plain_name_key(_namespace_of(item), item.name)
+
+
+def plain_name_key(namespace: int, name: str) -> bytes:
+    """Return the key that reserves a name in a namespace. That of a schema's relations is the schema's OID."""
+    return _NAME_PREFIX + _U32.pack(namespace) + name.encode() + b"\x00"
+
+
+def member_name_key(kind: type[SchemaMember], schema: int, name: str, signature: Iterable[int]) -> bytes:
+    """Return the key that reserves a name with these argument types among a schema's objects of one kind."""
+    names = f"{kind.__struct_config__.tag}\x00{name}\x00".encode()
+    return b"".join([_MEMBER_NAME_PREFIX, _U32.pack(schema), names, *map(_U32.pack, signature)])
 
 
 def _names_of(item: CatalogObject | None) -> dict[bytes, int]:
@@ -533,6 +541,11 @@ class CatalogDraft:
                 types = tuple([made if one.oid == oid else one for one in extension.types])
                 found[holder.oid] = msgspec.structs.replace(extension, types=types)
         return found
+
+    def keep_free(self, name_keys: Iterable[bytes]) -> None:
+        """Make concurrent DDL wait or conflict if it takes one of these unused names, or keeps it free too."""
+        for key in sorted(name_keys):
+            self._transaction.put(key, b"", UNIQUE_DELETE)
 
     def rely_on(self, *oids: int) -> None:
         """Lock objects that this transaction's DDL depends on, so that a concurrent DROP or ALTER conflicts.

@@ -1,7 +1,7 @@
 """The rules that every changed object must meet at the end of a DDL statement, whichever statement that is.
 
 The dump of a catalog that breaks one cannot be restored. An object that an earlier release has stored in such a state
-can still be changed.
+can still be changed. A transaction cannot see concurrent DDL, so it also locks the names and types that the rules read.
 """
 
 from __future__ import annotations
@@ -9,21 +9,62 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
+from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.lookup import functions_named, with_inner_types
 from frontend.errors import SqlError
 from frontend.sql.binder.range_constructors import constructors_of
+from frontend.sql.ddl.draft import TYPE_NAMES, CatalogDraft, member_name_key, plain_name_key
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, Extension, Routine, Table, UserMultirange, UserRange, View
+from storage.catalog.objects import (
+    FIRST_USER_OID,
+    CatalogObject,
+    CompositeType,
+    Extension,
+    Routine,
+    Table,
+    UserMultirange,
+    UserRange,
+    View,
+    is_temporary,
+)
 
 
-def check(catalog: Catalog, before: Catalog, oids: Iterable[int]) -> None:
+def check(draft: CatalogDraft, before: Catalog, oids: Iterable[int]) -> None:
     """Raise the error for the first rule that one of these objects breaks, and did not break in `before`."""
+    catalog = draft.catalog
     for item in filter(None, map(catalog.objects.get, oids)):
         old = before.objects.get(item.oid)
         for violation in _violations(catalog, item):
             if old is None or violation not in _violations(before, old):
                 raise SqlError(*violation)
+        if not is_temporary(item.oid):
+            draft.keep_free(_implied_names(catalog, item) - _implied_names(before, old))
+            added = _parts(item) - _parts(old)
+            draft.rely_on(*sorted(added.union([each.oid for each in with_inner_types(catalog, added)])))
+
+
+def _implied_names(catalog: Catalog, item: CatalogObject | None) -> set[bytes]:
+    """Return the name keys of the row type, relation or functions that come with an object and have no records."""
+    if isinstance(item, Table | View):
+        return {plain_name_key(TYPE_NAMES + item.schema, item.name)}
+    if isinstance(item, CompositeType):
+        return {plain_name_key(item.schema, item.name)}
+    if isinstance(item, Extension):
+        named = [(each.name.partition(".")[2], each) for owner, each in installed_functions(catalog) if owner is item]
+    elif isinstance(item, UserRange | UserMultirange):
+        named = [(item.name, each) for each in constructors_of(catalog, item.schema, item.name)]
+    else:
+        return set()
+    return {member_name_key(Routine, item.schema, name, each.argument_types) for name, each in named}
+
+
+def _parts(item: CatalogObject | None) -> set[int]:
+    """Return the user-defined types and collations of an object and of its columns, parameters and keys."""
+    lists = [getattr(item, name, ()) for name in ("columns", "attributes", "parameters", "key")]
+    parts = [item, *[each for members in lists for each in members if not getattr(each, "dropped", False)]]
+    found = {getattr(each, name, 0) for each in parts for name in ("type", "subtype", "collation")}
+    return {oid for oid in found if oid >= FIRST_USER_OID}
 
 
 def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, str]]:

@@ -113,3 +113,11 @@ DROP TYPE pair;
 CREATE TYPE dropped_inner AS (a int);
 CREATE TYPE dropped_outer AS (c dropped_inner[]);
 DROP TYPE dropped_outer, dropped_inner;
+
+-- A type without attributes gets its first one.
+CREATE TYPE hollow AS ();
+CREATE TABLE of_hollow (a hollow, b hollow[]);
+INSERT INTO of_hollow VALUES (ROW(), ARRAY[ROW()::hollow]);
+ALTER TYPE hollow ADD ATTRIBUTE x int;
+INSERT INTO of_hollow VALUES (ROW(1), ARRAY[ROW(2)::hollow]);
+SELECT (a).x, b FROM of_hollow ORDER BY 1;

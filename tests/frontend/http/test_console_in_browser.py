@@ -168,6 +168,15 @@ def test_completion_and_error_position(console: Console) -> None:
     expect(console.page.locator(".cm-lintRange-error")).to_have_text("nope")
 
 
+def test_completion_does_not_insert_sql(console: Console) -> None:
+    console.run('CREATE TABLE "planted"";select 1;--" (); CREATE TABLE planted_plain ()')
+    console.shows("planted_plain")
+    console.find("textbox", "SQL").press("Control+a")
+    console.page.keyboard.type("SELECT * FROM planted")
+    expect(console.page.get_by_role("option", name="planted")).to_have_text(["planted_plain"])
+    console.run('DROP TABLE "planted"";select 1;--", planted_plain')
+
+
 def test_scripts_transactions_and_cancel(server: Server, console: Console) -> None:
     console.run("CREATE TABLE note (id int PRIMARY KEY); DO $$BEGIN RAISE NOTICE 'hello'; END$$; SELECT 7")
     console.has_cells("7")

@@ -66,9 +66,11 @@ export class Editor {
   /** Complete the names of `objects`, which have `schema`, `name` and `columns`. */
   complete(objects) {
     const escape = (name) => name.replaceAll(".", "\\.");
-    const tables = objects.map(({ schema, name, columns }) => [
+    // CodeMirror does not double the quotes inside a name, so completing one would insert its owner's SQL.
+    const isSafe = (name) => !name.includes('"');
+    const tables = objects.filter(({ schema, name }) => isSafe(schema + name)).map(({ schema, name, columns }) => [
       `${escape(schema)}.${escape(name)}`,
-      columns.map(([column]) => column),
+      columns.map(([column]) => column).filter(isSafe),
     ]);
     const sql = cm.sql({
       dialect: cm.PostgreSQL, schema: Object.fromEntries(tables), defaultSchema: "public", upperCaseKeywords: true,

@@ -8,6 +8,7 @@ import msgspec
 
 from frontend.sql.binder.types import Types
 from storage.catalog.objects import Column, CompositeType, Field, Table
+from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -40,7 +41,7 @@ def refresh_column_fields(environment: DdlEnvironment) -> None:
                     changed = True
     types = Types(draft.catalog)
     for table in draft.catalog.all_of(Table):
-        if any(column.fields for column in table.columns):
+        if any(is_user_type(column.type) for column in table.columns):
             pairs = zip(table.columns, _with_fields(types, table.columns), strict=True)
             columns = tuple([new if _keeps_types(old.fields, new.fields) else old for old, new in pairs])
             draft.put(msgspec.structs.replace(table, columns=columns))
