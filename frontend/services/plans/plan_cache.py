@@ -175,10 +175,7 @@ class PlannedStatement:
         """Return the RowDescription for these format codes (one per column), or NoData if no rows are returned."""
         found = self._descriptions.get(formats)
         if found is None:
-            found = messages.row_description(()) if self.returns_rows else messages.NO_DATA
-            if self.columns:
-                found = describe(self.columns, formats)
-            self._descriptions[formats] = found
+            found = self._descriptions[formats] = describe(self.columns if self.returns_rows else None, formats)
         return found
 
 
@@ -202,9 +199,9 @@ def _single_row_sequences(plan: Plan, calls_count: int) -> tuple[int, ...]:
     return tuple(sequences) if len(sequences) == calls_count else ()
 
 
-def describe(columns: Sequence[Column], formats: Sequence[int]) -> bytes:
-    """Return the RowDescription message for bound columns, or NoData if there are none."""
-    if not columns:
+def describe(columns: Sequence[Column] | None, formats: Sequence[int]) -> bytes:
+    """Return the RowDescription message for bound columns, or NoData for None. Rows may have no columns."""
+    if columns is None:
         return messages.NO_DATA
     return messages.row_description(
         messages.Column(

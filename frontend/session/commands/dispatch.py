@@ -156,8 +156,8 @@ def _spelled(name: str) -> str:
     return "".join(" " + letter if letter.isupper() else letter for letter in name).strip().upper()
 
 
-def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int]) -> Sequence[Column]:
-    """Return the result columns of a utility statement with these parameter types for Describe, without running it."""
+def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int]) -> Sequence[Column] | None:
+    """Return the result columns of a utility statement for Describe, or None if it returns no rows."""
     if isinstance(node, ast.Show):
         if node.name is None:
             return _SHOW_ALL_COLUMNS
@@ -167,22 +167,23 @@ def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int])
     if isinstance(node, ast.Execute):
         prepared = client.statements.by_name.get(node.name)
         if prepared is None or _is_too_deep(client, node):
-            return ()  # the error is raised at execution
+            return None  # the error is raised at execution
         planned = client.statements.plan(prepared)
-        return planned.columns if planned is not None else columns_of(client, prepared.node, prepared.parameters)
+        if planned is None:
+            return columns_of(client, prepared.node, prepared.parameters)
+        return planned.columns if planned.returns_rows else None
     if isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous:
         return _JOB_COLUMNS
     if isinstance(node, ast.Call):
         if ast.is_job_wait(node):
             return _CALL_COLUMNS
         query = ast.query_of_call(node)
-        return procedure_columns(
-            client.context.definitions, client.services.planner.plan(client.context, query, repr(node), types).bound
-        )
+        bound = client.services.planner.plan(client.context, query, repr(node), types).bound
+        return procedure_columns(client.context.definitions, bound) or None
     if isinstance(node, ast.Fetch) and not node.move:
         portal = client.portals.by_name.get(node.cursor)
-        return portal.columns if portal is not None else ()
-    return ()
+        return portal.columns if portal is not None else None
+    return None
 
 
 # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -381,7 +382,7 @@ def _begin_as_of(
 def _run_prepared(client: Client, planned: PlannedStatement, values: Sequence[Any]) -> Steps:
     rows: list[Sequence[Any]] = []
     count = yield from client.runner.run_plan(planned, values, rows.extend)
-    return CommandResult(f"{planned.tag} {count}", planned.columns or None, rows)
+    return CommandResult(f"{planned.tag} {count}", planned.columns if planned.returns_rows else None, rows)
 
 
 def _deallocate(client: Client, node: ast.Deallocate, arguments: Arguments) -> CommandResult:

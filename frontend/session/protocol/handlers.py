@@ -538,7 +538,7 @@ class Session(Client):
         if planned is not None:
             self.connection.send(planned.description(planned.text_formats))
         else:
-            self.connection.send(describe(columns, (0,) * len(columns)))
+            self.connection.send(describe(columns, (0,) * len(columns or ())))
 
     def close_statement(self, name: str) -> None:
         """Handle a Close message for a prepared statement."""
@@ -618,7 +618,9 @@ class Session(Client):
         basis = self.context.basis  # read first, because the schema may change during planning
         planned = self.statements.plan(prepared)
         columns = (
-            planned.columns if planned is not None else dispatch.columns_of(self, prepared.node, prepared.parameters)
+            planned.columns
+            if planned is not None
+            else dispatch.columns_of(self, prepared.node, prepared.parameters) or ()
         )
         count = len(prepared.parameters)
         if len(parameters) != count:
@@ -638,7 +640,11 @@ class Session(Client):
         if portal.planned is not None:
             self.connection.send(portal.planned.description(portal.formats))
         else:
-            self.connection.send(describe(portal.columns, portal.formats))
+            node = None if portal.prepared is None else portal.prepared.node
+            has_rows = portal.columns or (
+                isinstance(node, ast.Fetch | ast.Execute) and dispatch.columns_of(self, node, ()) is not None
+            )
+            self.connection.send(describe(portal.columns if has_rows else None, portal.formats))
 
     def close_portal(self, name: str) -> None:
         """Handle a Close message for a portal."""

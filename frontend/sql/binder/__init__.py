@@ -189,9 +189,10 @@ def bind_stored(
             # A wide table has many expressions, and listing all columns for each of them would take quadratic time.
             named = [column for column in columns if column.name in bare and not column.dropped]
             is_plain = len(named) == len(bare) and all(len(node.names) == 1 and not node.star for node in references)
+            listed = named if is_plain else columns
             for name in sorted(used) if is_trigger or holder is None else [holder.name]:
-                ids = {column.number: binding.new_id() for column in (named if is_plain else columns)}
-                query.namespace.append(row_namespace(query, name, columns, ids, schema, table))
+                ids = {column.number: binding.new_id() for column in listed}
+                query.namespace.append(row_namespace(query, name, columns, ids, schema, table, only=listed))
             expressions.bind(query, tree)
         elif isinstance(tree, ast.Statement):
             bind_statement(binding, tree)

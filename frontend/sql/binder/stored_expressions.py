@@ -66,18 +66,20 @@ def row_namespace(
     schema: str | None = None,
     table: Table | None = None,
     privileges: RequiredPrivileges | None = None,
+    *,
+    only: Sequence[Column] | None = None,
 ) -> NamespaceItem:
-    """Build a namespace item for those columns of one row that have `ids`, which are by attribute number.
+    """Build a namespace item for the columns of one row, with column `ids` by attribute number.
 
     `table` is reported to clients as the origin of the columns. If `privileges` is given, referencing a column requires
-    the SELECT privilege on it.
+    the SELECT privilege on it. If `only` is given, the other columns are left out.
     """
     source = RowSource(query, name, columns, table)
     source.privileges = privileges
     binding = query.binding
     scope = []
-    for column in columns:
-        if column.dropped or column.number not in ids:
+    for column in columns if only is None else only:
+        if column.dropped:
             continue
         identifier = ids[column.number]
         binding.owners[identifier] = query
