@@ -18,10 +18,12 @@ $(VENV)/.run-ready: pyproject.toml
 	$(BIN)/pip install -q -e .
 	touch $@
 
-# --no-compile saves time: the tests import only a small part of the installed modules.
+# uv takes a fifth of pip's time, but does not read pip's configuration. To use an index other than PyPI, set
+# UV_DEFAULT_INDEX, or run `make test UV=false`, which leaves the installation to pip.
+UV := $(BIN)/pip install -q uv && $(BIN)/uv
 $(VENV)/.test-ready: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/pip install -q --no-compile -e '.[test]'
+	$(UV) pip install -q --python $(VENV) -e '.[test]' || $(BIN)/pip install -q --no-compile -e '.[test]'
 	touch $@
 
 run: $(VENV)/.run-ready
@@ -46,12 +48,14 @@ CHECKED := tests/journal tests/storage tests/frontend/types tests/frontend/sql t
 check: lint
 	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)
 
-# Use four workers on two cores, because tests often wait for a disk, a timer or a node.
+# Use five workers on two cores, because tests often wait for a disk, a timer or a node.
 test: $(VENV)/.test-ready
 	$(MAKE) -j2 lint pytest
 
+# The first command compiles the modules once. Otherwise every worker would.
 pytest: $(VENV)/.test-ready
-	$(BIN)/python -m pytest -n 4 --dist loadgroup --no-loadscope-reorder --ignore=tests/hosts
+	$(BIN)/python -m pytest --collect-only -qq --ignore=tests/hosts | tail -n 1
+	$(BIN)/python -m pytest -n 5 --dist loadgroup --no-loadscope-reorder --ignore=tests/hosts
 
 # Runs for many hours. `make soak PARTS="frontend cluster"` runs only those parts of tests/soak_parts.py.
 soak: $(VENV)/.test-ready

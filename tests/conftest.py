@@ -10,16 +10,19 @@ from __future__ import annotations
 import gc
 import os
 from collections.abc import Generator, Iterator
+from functools import partial
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from storage import optimizations
+from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle
 from tests.server import Server
 from tests.soak import SOAK
 
 optimizations.check_plans = True
+gc.set_threshold(50_000, 20, 50)  # The defaults slow down imports and simulations.
 
 # Disable Hypothesis's time checks, because they depend on the machine's speed.
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -67,6 +70,15 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
             if isinstance(value, Server) and value.log.exists():
                 report.sections.append((f"log of {name}", value.log.read_text(errors="replace")[-4000:]))
     return report
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _fork_cluster_nodes() -> Iterator[None]:
+    """Fork the nodes of a `LocalCluster` like those of a `Server`. The soak starts them normally."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not SOAK:
+            patch.setattr("deploy.sandbox.local_cluster._spawn", partial(ForkedProcess, has_sql=True, is_piped=False))
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -49,10 +49,17 @@ class ForkedProcess:
 
     Args:
         has_sql: The process is a node that serves SQL, and so would import the SQL engine at its start.
+        is_piped: Its standard output goes to `stdout`, and not to `stderr`.
     """
 
     def __init__(
-        self, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[bytes], *, has_sql: bool
+        self,
+        arguments: Sequence[str],
+        environment: Mapping[str, str],
+        stderr: IO[bytes],
+        *,
+        has_sql: bool,
+        is_piped: bool = True,
     ) -> None:
         requests, _ = _fork_server(next(_TURNS), has_sql, os.readlink("/proc/thread-self/ns/mnt"))
         self._monitor, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -61,7 +68,11 @@ class ForkedProcess:
         self.returncode: int | None = None
         with theirs, os.fdopen(write, "wb"):
             request = json.dumps([arguments, environment]).encode()
-            socket.send_fds(requests, [request], [theirs.fileno(), write, stderr.fileno()])
+            socket.send_fds(
+                requests, [request], [theirs.fileno(), write if is_piped else stderr.fileno(), stderr.fileno()]
+            )
+        if not is_piped:
+            self.stdout.close()
         if not (answer := self._monitor.recv(32)):
             raise RuntimeError("the fork server has failed; the standard error of the tests has the reason")
         self.pid = int(answer)

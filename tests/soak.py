@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import zlib
 
 import pytest
 
@@ -16,3 +17,13 @@ SCALE_OUT = bool(os.environ.get("SCALE_OUT"))
 def needs_full_node(reason: str) -> pytest.MarkDecorator:
     """Return a marker that skips a test when its node is a stateless gateway (`tests.server`), for this reason."""
     return pytest.mark.skipif(SCALE_OUT, reason=f"not through a stateless gateway: {reason}")
+
+
+def sample(name: str, one_in: int) -> list[pytest.MarkDecorator]:
+    """Return the markers that leave all but about one in `one_in` repetitions to the soak. The name decides which."""
+    return [soak] if zlib.crc32(name.encode()) % one_in else []
+
+
+def examples(count: int) -> int:
+    """Return the number of Hypothesis examples: `count` in the soak, and a third of it otherwise."""
+    return count if SOAK else count // 3

@@ -12,7 +12,6 @@ PostgreSQL's condition name for each SQLSTATE. Using an SQLSTATE that has no nam
 from __future__ import annotations
 
 import argparse
-import ast
 import importlib
 import inspect
 import json
@@ -331,9 +330,8 @@ def sqlstates() -> dict[str, set[str]]:
     for path in sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
         if path == Path(__file__):
             continue
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
-            if isinstance(node, ast.Constant) and isinstance(node.value, str) and _is_sqlstate(node.value):
-                found[node.value].add("/".join(path.relative_to(ROOT).parts[:2]).removesuffix(".py"))
+        for state in filter(_is_sqlstate, re.findall(r'"(\w{5})"', path.read_text("utf-8"))):
+            found[state].add("/".join(path.relative_to(ROOT).parts[:2]).removesuffix(".py"))
     return dict(sorted(found.items()))
 
 

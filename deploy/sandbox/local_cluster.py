@@ -30,6 +30,7 @@ import time
 import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import IO
 
 import msgspec
 
@@ -141,6 +142,15 @@ def parse_wan(text: str, count: int) -> dict[tuple[int, int], int]:
         shown = ", ".join(f"{first + 1}-{second + 1}" for first, second in pairs)
         raise ClusterError(f"--wan {text}: {len(pairs)} round-trip times are needed, for the pairs {shown}")
     return dict(zip(pairs, times, strict=True))
+
+
+def _spawn(arguments: list[str], environment: dict[str, str], log: IO[bytes]) -> subprocess.Popen[bytes]:
+    # Without -P, a `deploy` or `storage` package in the working directory would be imported. Without a new session,
+    # Ctrl-C in the terminal would reach the nodes too.
+    command = [sys.executable, "-P", "-m", *arguments]
+    return subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
+    )
 
 
 class LocalCluster:
@@ -365,22 +375,8 @@ class LocalCluster:
         path = environment.get("PYTHONPATH")
         environment["PYTHONPATH"] = os.pathsep.join([str(_ROOT), *([path] if path else [])])
         with self.log(name).open("ab") as log:
-            self._children[name] = subprocess.Popen(
-                [
-                    sys.executable,
-                    "-P",  # the working directory may have its own `deploy` or `storage` package
-                    "-m",
-                    "deploy.cli",
-                    "start",
-                    "--config",
-                    str(self.directory / place.name / "boreal.toml"),
-                ],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=environment,
-                start_new_session=True,  # Ctrl-C in the terminal must reach only the process that started the cluster
-            )
+            arguments = ["deploy.cli", "start", "--config", str(self.directory / place.name / "boreal.toml")]
+            self._children[name] = _spawn(arguments, environment, log)
 
     def ended(self) -> dict[str, int]:
         """Return, by name, the exit statuses of nodes started by this object that exited since the last call."""

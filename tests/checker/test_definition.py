@@ -31,6 +31,7 @@ from tests.checker.history import (
 )
 from tests.checker.notation import transaction
 from tests.checker.statements import split_read_committed
+from tests.soak import examples
 
 State = dict[Key, Content]
 
@@ -194,14 +195,14 @@ def arbitrary_lists(draw: st.DrawFn) -> list[Transaction]:
     return [*history, transaction(last, at=(1000, 1001))]
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400), deadline=None)
 @given(histories(lists=True) | arbitrary_lists())
 def test_list_results_match_the_definition_exactly(history: list[Transaction]) -> None:
     report = check(history)
     assert report.ok == allowed(split_read_committed(history)), report
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(histories(lists=False))
 def test_valid_register_history_is_never_rejected(history: list[Transaction]) -> None:
     if allowed(split_read_committed(history)):

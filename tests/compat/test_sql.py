@@ -4,11 +4,12 @@ Goal: a client cannot distinguish Boreal from PostgreSQL by rows, column names a
 (all fields) or transaction status. Method: the scripts in sql/ run statement by statement on both servers, in the
 simple protocol and in the extended protocol with text and binary results. All responses must be equal. A statement
 marked `-- diverges: reason` must differ, which keeps the list of intended differences accurate
-(docs/reference/compatibility.md explains them).
+(docs/reference/compatibility.md explains them). `make test` repeats only a quarter of the scripts with binary results.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,7 @@ import pytest
 from tests.compat.differential import differences
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import soak
+from tests.soak import sample, soak
 
 SCRIPTS = sorted((Path(__file__).parent / "sql").glob("*.sql"))
 
@@ -27,15 +28,14 @@ WITH_OIDS = ("composites", "declared_types", "domains", "enums", "json_to_types"
 """
 
 
-@pytest.mark.parametrize(
-    "mode",
-    [
-        "simple",
-        pytest.param("extended", marks=[pytest.mark.long, soak]),
-        pytest.param("binary", marks=pytest.mark.long),
-    ],
-)
-@pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.stem)
+def _runs() -> Iterator[object]:
+    for script in SCRIPTS:
+        repeated = {"extended": [soak], "binary": [pytest.mark.long, *sample(script.stem, 4)]}
+        for mode, marks in {"simple": [], **repeated}.items():
+            yield pytest.param(script, mode, marks=marks, id=f"{script.stem}-{mode}")
+
+
+@pytest.mark.parametrize(("script", "mode"), list(_runs()))
 def test_script(boreal: Server, oracle: Oracle, script: Path, mode: str) -> None:
     if mode == "binary" and script.stem in WITH_OIDS:
         mode = "extended"

@@ -30,7 +30,7 @@ from tests.server import Server
 from tests.soak import SOAK
 
 Connection = psycopg.Connection[Any]
-SLICE = ("enums", "stored_forms")
+SLICE = ("stored_forms",)
 _SKIPPED = re.compile(
     r"\bpg_(?!typeof|input)|information_schema|\b(xmax|ctid)\b|random|current_query|\bINTO\b", re.IGNORECASE
 )

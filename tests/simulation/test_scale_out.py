@@ -23,7 +23,7 @@ from tests.soak import SOAK, soak
 SLICE = 50
 SEEDS = int(os.environ.get("TEST_SEEDS", "20000")) // 100
 
-QUICK_MUTANTS = ("1_trust_row_locks", "cdc_image_after")
+QUICK_MUTANTS = ("cdc_image_after",)
 """Mutants that nearly every seed detects, so that a change of the production code does not make their tests longer."""
 
 COVERED = (

@@ -165,7 +165,7 @@ class History:
             assert found == sorted([pair for pair in rows.items() if low <= pair[0] < high], reverse=reverse)
 
 
-@pytest.mark.parametrize("seed", range(400 if SOAK else 8))
+@pytest.mark.parametrize("seed", range(400 if SOAK else 4))
 def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, value in TINY:
         monkeypatch.setattr(module, name, value)

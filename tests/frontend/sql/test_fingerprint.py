@@ -24,6 +24,7 @@ from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.types.numeric import parse_numeric
 from tests.frontend.sql.corpus import mutated, statements
+from tests.soak import examples
 
 MARKS = {"\0i": "INTEGER", "\0l": "INTEGER", "\0n": "number", "\0s": "STRING"}
 
@@ -175,7 +176,7 @@ def test_literals_are_extracted_correctly_from_arbitrary_text(text: str) -> None
 
 
 @given(st.lists(st.sampled_from([*"'\"$\\-/*\n e1", "/*", "*/", "--", "''", "$1", "$$"]), max_size=12))
-@settings(max_examples=2000)
+@settings(max_examples=examples(2000))
 def test_removing_comments_keeps_the_tokens(pieces: list[str]) -> None:
     def outcome(text: str) -> object:
         try:

@@ -22,6 +22,7 @@ from frontend.errors import SqlError
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle
+from tests.soak import soak
 
 SCHEMA = """
 create table k (id int primary key, a int unique, b int, c text);
@@ -95,7 +96,7 @@ def outcome(run: Callable[[], list[Any]]) -> Counter[Any] | str | None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=soak)])
 def test_random_dml_matches_postgresql(oracle: Oracle, tmp_path: Path, seed: int) -> None:
     with psycopg.connect(oracle.dsn, autocommit=True) as setup:
         setup.execute("drop database if exists random_changes")

@@ -48,6 +48,7 @@ from storage.fork_pin import ForkPin
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.mvcc.store import VersionedStore
 from storage.store import Scan
+from tests.soak import examples
 
 SNAPSHOT = 1000
 STORED = {b"k%02d" % number: b"old%d" % number for number in range(0, 40, 2)}
@@ -107,7 +108,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(steps=STEPS)
 def test_random_histories(store: VersionedStore, steps: list[tuple[object, ...]]) -> None:
     transaction, model = begin(store), Model()

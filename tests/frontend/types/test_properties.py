@@ -47,6 +47,7 @@ from storage.encoding.keys import value_encoder
 from storage.encoding.records import record_class
 from tests.frontend.fake_context import FakeContext
 from tests.oracle import Oracle
+from tests.soak import examples
 
 CONTEXT = FakeContext()
 TEXT = st.text(st.characters(exclude_categories=("Cs",), exclude_characters="\0"))
@@ -96,13 +97,13 @@ def test_text_and_binary_round_trip(oid: int) -> None:
     check()
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.integers(DATE_MIN, DATE_END - 1))
 def test_calendar_conversion_round_trip(days: int) -> None:
     assert days_from_civil(*civil_from_days(days)) == days
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(
     st.one_of(
         st.integers(TIMESTAMP_MIN, TIMESTAMP_END - 1),
@@ -137,7 +138,7 @@ ISO_TEXTS = st.builds(
 
 
 @given(ISO_TEXTS | st.builds("{:04}-{:02}-{:02}".format, st.integers(0, 9999), st.integers(0, 13), st.integers(0, 32)))
-@settings(max_examples=2000)
+@settings(max_examples=examples(2000))
 def test_fast_path_matches_the_general_parser(text: str) -> None:
     """A leading space bypasses the fast path and forces the general parser."""
     for name in ("date", "timestamp", "timestamptz", "numeric"):

@@ -36,6 +36,7 @@ from journal.event import (
     decode_writes,
     encode_writes,
 )
+from tests.soak import examples
 
 REL = b"\x00\x00\x00\x07"
 OTHER = b"\x00\x00\x00\x08"
@@ -361,7 +362,7 @@ def event_of(proposal: Proposal, verdict: Verdict, adjudicator: Adjudicator) -> 
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(
     histories(),
     st.integers(0, 14),
@@ -449,7 +450,7 @@ class Renewal:
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(histories(), st.sampled_from([2, 100]), st.booleans(), st.booleans(), st.randoms(use_true_random=False))
 def test_renewed_snapshot_gets_the_same_verdict_as_the_original(
     history: list[tuple[Proposal, int]], bulk: int, keeps: bool, in_fragments: bool, chance: Random

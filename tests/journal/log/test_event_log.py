@@ -21,6 +21,7 @@ from journal.event import Event, encode_writes
 from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from tests.journal.simulated import Loss, SimulatedDisk
+from tests.soak import examples
 
 DIRECTORY = "/data/events"
 SEGMENT = f"{DIRECTORY}/events-0000000001.log"
@@ -280,7 +281,7 @@ def test_on_a_real_directory(tmp_path: object) -> None:
 
 
 @pytest.mark.long
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(
     st.lists(st.tuples(st.sampled_from(["small", "large", "synchronize", "crash"]), st.integers(1, 6)), max_size=30),
     st.sampled_from(list(Loss)),

@@ -22,6 +22,7 @@ from journal.event import EntryKind, UnknownFormat
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import SystemDisk
 from tests.journal.simulated import Loss, SimulatedDisk, SimulatedFile
+from tests.soak import examples
 
 DIRECTORY = "/data/raft"
 SEGMENT = f"{DIRECTORY}/raft-0000000001.log"
@@ -325,7 +326,7 @@ operations = st.lists(
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(operations, st.sampled_from(list(Loss)))
 def test_against_a_list_with_crashes(given: list[tuple[str, int]], loss: Loss) -> None:
     disk = SimulatedDisk()

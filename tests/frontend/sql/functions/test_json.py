@@ -26,6 +26,7 @@ from frontend.types.registry import type_by_name
 from storage.encoding.records import record_class
 from tests.frontend.sql.functions.comparison import CONTEXT, Argument, check, check_aggregate, connect, ours, theirs
 from tests.oracle import Oracle
+from tests.soak import examples
 
 
 @pytest.fixture(scope="module")
@@ -200,7 +201,7 @@ _STEPS = st.lists(st.sampled_from(["a", "b", "cc", "0", "1", "-1", "-2", "5"]), 
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(300), deadline=None, suppress_health_check=list(HealthCheck))
 @given(document=_DOCUMENT, other=_DOCUMENT, steps=_STEPS, flag=st.sampled_from(["t", "f"]))
 def test_random(connection: psycopg.Connection[Any], document: Any, other: Any, steps: list[str], flag: str) -> None:
     first, second = json.dumps(document), json.dumps(other)

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from frontend.sql.functions.text.regular_expressions import compile_expression
 from tests.frontend.sql.functions.comparison import Argument, check, connect, ours, theirs
 from tests.oracle import Oracle
+from tests.soak import examples
 
 
 @pytest.fixture(scope="module")
@@ -288,7 +289,7 @@ def test_like(connection: psycopg.Connection[Any]) -> None:
 
 
 @pytest.mark.long
-@settings(max_examples=400, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(400), deadline=None, suppress_health_check=list(HealthCheck))
 @given(text=st.text("abA%_\\\n", max_size=8), pattern=st.text("abA%_\\", max_size=7))
 def test_like_random(connection: psycopg.Connection[Any], text: str, pattern: str) -> None:
     for signature in ("like(text,text)", "texticlike(text,text)"):
@@ -399,7 +400,7 @@ _BRANCH = st.lists(st.tuples(_ATOM, _QUANTIFIER).map("".join), min_size=1, max_s
 
 
 @pytest.mark.long
-@settings(max_examples=400, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(400), deadline=None, suppress_health_check=list(HealthCheck))
 @given(text=st.text("abc\n", max_size=7), branches=st.lists(_BRANCH, min_size=1, max_size=2))
 def test_regular_expressions_random(connection: psycopg.Connection[Any], text: str, branches: list[str]) -> None:
     """Greedy patterns match the same substring as in PostgreSQL, or fail to match in both."""
@@ -424,7 +425,7 @@ def test_hostile_regular_expressions(connection: psycopg.Connection[Any], text: 
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(text=st.text("abc\né𝄞", max_size=7), branches=st.lists(_BRANCH, min_size=1, max_size=2))
 def test_both_engines_agree(text: str, branches: list[str]) -> None:
     """`re`, used for short strings, finds the same matches as RE2, used for long ones."""

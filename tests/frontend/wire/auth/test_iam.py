@@ -25,6 +25,7 @@ from frontend.wire.auth import access_keys
 from frontend.wire.auth.access_keys import AccessKey, AccessKeyError, AccessKeys
 from frontend.wire.auth.policies import InvalidPolicy, is_allowed, parse_policy
 from frontend.wire.auth.sigv4 import InvalidSignature, create_token, sign_request, verify_request, verify_token
+from tests.soak import examples
 
 ID, SECRET = "TESTKEY", "0123456789abcdef/+"
 OWN, OTHER = "000000000000", "111111111111"
@@ -66,7 +67,7 @@ def test_a_request_is_accepted_only_as_it_was_signed(keys: AccessKeys, monkeypat
         verify_request(**right)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.integers(len("host/"), 300), st.text(st.characters(exclude_characters="&%"), min_size=1, max_size=4))
 def test_an_altered_token_is_refused(keys: AccessKeys, place: int, insertion: str) -> None:
     token = create_token(ID, SECRET, "us-east-1", "host", "DbConnect")

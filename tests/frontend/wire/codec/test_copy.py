@@ -24,6 +24,7 @@ from frontend.wire.codec import copy_in, copy_out
 from frontend.wire.codec.copy_binary import BinaryDecoder
 from frontend.wire.codec.copy_options import BINARY_SIGNATURE, CopyOptions
 from tests.oracle import Oracle
+from tests.soak import examples
 
 COLUMNS = ["a", "b"]
 Outcome = tuple[str, Any]
@@ -95,7 +96,9 @@ def compare(postgres: psycopg.Connection, options: CopyOptions, data: bytes, cut
 
 
 FAST = settings(
-    max_examples=300, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
+    max_examples=examples(300),
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 CUTS = st.lists(st.integers(0, 200), max_size=4)
 
