@@ -175,7 +175,8 @@ class PlannedStatement:
         """Return the RowDescription for these format codes (one per column), or NoData if no rows are returned."""
         found = self._descriptions.get(formats)
         if found is None:
-            found = self._descriptions[formats] = describe(self.columns if self.returns_rows else None, formats)
+            found = describe(self.columns, formats) if self.returns_rows else messages.NO_DATA
+            self._descriptions[formats] = found
         return found
 
 

@@ -187,12 +187,13 @@ def bind_stored(
             query = Query(binding)
             schema = None if table is None else binding.catalog.objects[table.schema].name
             # A wide table has many expressions, and listing all columns for each of them would take quadratic time.
-            named = [column for column in columns if column.name in bare and not column.dropped]
-            is_plain = len(named) == len(bare) and all(len(node.names) == 1 and not node.star for node in references)
-            listed = named if is_plain else columns
+            is_plain = all(len(node.names) == 1 and not node.star for node in references)
+            if is_plain and bare <= {column.name for column in columns if not column.dropped}:
+                unused = Column(number=0, name="", type=0, dropped=True)
+                columns = tuple([column if column.name in bare else unused for column in columns])
             for name in sorted(used) if is_trigger or holder is None else [holder.name]:
-                ids = {column.number: binding.new_id() for column in listed}
-                query.namespace.append(row_namespace(query, name, columns, ids, schema, table, only=listed))
+                ids = {column.number: binding.new_id() for column in columns if not column.dropped}
+                query.namespace.append(row_namespace(query, name, columns, ids, schema, table))
             expressions.bind(query, tree)
         elif isinstance(tree, ast.Statement):
             bind_statement(binding, tree)

@@ -66,19 +66,17 @@ def row_namespace(
     schema: str | None = None,
     table: Table | None = None,
     privileges: RequiredPrivileges | None = None,
-    *,
-    only: Sequence[Column] | None = None,
 ) -> NamespaceItem:
     """Build a namespace item for the columns of one row, with column `ids` by attribute number.
 
     `table` is reported to clients as the origin of the columns. If `privileges` is given, referencing a column requires
-    the SELECT privilege on it. If `only` is given, the other columns are left out.
+    the SELECT privilege on it.
     """
     source = RowSource(query, name, columns, table)
     source.privileges = privileges
     binding = query.binding
     scope = []
-    for column in columns if only is None else only:
+    for column in columns:
         if column.dropped:
             continue
         identifier = ids[column.number]
