@@ -158,6 +158,8 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
 
 def from_url(url: str) -> Target:
     """Parse a postgresql:// URL. Raise CommandError, without repeating the password, if it is invalid."""
+    if not url.startswith(("postgresql://", "postgres://")):
+        raise CommandError("the argument is not a postgresql:// URL", _URL_HINT)
     try:
         parts = urlsplit(url)
         default = at_host(unquote(parts.hostname or Target.host))

@@ -175,11 +175,13 @@ def hint(error: BaseException) -> str:
 def _specific_hint(error: BaseException) -> str | None:
     if own := vars(error).get("next_step"):  # advice for this very error, and not just for its class
         return str(own)
+    if "holds no journal" in str(error):
+        return _running_demos().lstrip()
     if re.search("`boreal |pip install|apt-get install", str(error)):
         return ""
     for cause in reversed(list(_causes(error))):
         if isinstance(cause, NoNode):
-            return _no_node_hint()
+            return f"Name the node's data directory with --data; `boreal start` prints it.{_running_demos()}"
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "Name the CA's certificate (--ca or sslrootcert), and use a host name that the certificate lists."
         if isinstance(cause, ssl.SSLError):
@@ -197,8 +199,8 @@ def _specific_hint(error: BaseException) -> str | None:
     return 'See "The node exits" in docs/guides/troubleshoot.md.' if isinstance(error, NodeFatal) else None
 
 
-def _no_node_hint() -> str:
-    """Return advice for a command that found no node in its directory, with the directories of the running demos.
+def _running_demos() -> str:
+    """Return a line with the directory of each running demo, for a command that found no node in its own.
 
     The user must choose one, because such a command may stop or change the node.
     """
@@ -207,7 +209,7 @@ def _no_node_hint() -> str:
         with suppress(FileNotFoundError, NotADirectoryError):  # the demo has just ended, or this is not one
             if directory.lstat().st_uid == os.getuid() and (process := holder(directory)) is not None:
                 demos += f"\nFor `boreal demo` with process ID {process}, use --data {shlex.quote(str(directory))}"
-    return f"Name the node's data directory with --data; `boreal start` prints it.{demos}"
+    return demos
 
 
 def _command_path() -> str:

@@ -88,7 +88,9 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command, or None. Raise UsageError for a synonym, since click suggests only similar spellings."""
         if cmd_name in ("stop", "shutdown") and not ctx.resilient_parsing:
-            ctx.fail(f"No such command '{cmd_name}'. To stop a node, run `boreal drain`.")
+            ctx.fail(
+                f"No such command '{cmd_name}'. To stop a node, run `boreal drain`, or press Ctrl-C where it runs."
+            )
         return super().get_command(ctx, cmd_name)
 
 

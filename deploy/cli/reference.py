@@ -98,7 +98,7 @@ def _kind(hint: object) -> str:
         bounds = [f"{low} … {high}"] if high is not None else [f"≥ {low}"] if low is not None else []
         return " ".join([_kind(inner), *bounds])
     if origin is typing.Literal:
-        return "one of " + ", ".join(_code(value) for value in typing.get_args(hint))
+        return "one of " * (len(typing.get_args(hint)) > 1) + ", ".join(_code(value) for value in typing.get_args(hint))
     if origin is dict:
         return "table"
     if origin is tuple:

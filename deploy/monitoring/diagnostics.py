@@ -127,7 +127,8 @@ def storage_problems(storage: Overview) -> Iterator[str]:
         if not node.is_reachable and (node.replicas or not node.is_draining):
             yield (
                 f"Storage node {node.name} ({node.address}) cannot be reached. Its replicas are rebuilt elsewhere "
-                f"after replica_lost_seconds. If it is gone for good, run `boreal storage drain {node.name}`."
+                "after replica_lost_seconds, if its region has a spare node. "
+                f"If it is gone for good, run `boreal storage drain {node.name}`."
             )
         elif node.disk_free_bytes is not None and node.disk_free_bytes < DISK_FREE_MIN * (node.disk_total_bytes or 0):
             yield f"The disk of storage node {node.name} is more than {1 - DISK_FREE_MIN:.0%} full. Add a storage node."

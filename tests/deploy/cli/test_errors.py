@@ -69,6 +69,7 @@ start --config text | line 1 | must be TOML
 start --config junk | is a directory | Name a file
 start --config wrong.toml | pg_port: must be an integer, not a string | Correct the setting
 demo --pg-port 99999 | pg_port: must be an integer <= 65535 | Correct the setting
+history show products | not a postgresql:// URL | ROLE@HOST
 verify --data missing | holds no journal | --data
 stop | No such command | `boreal drain`
 drain --data missing | no node is running | --data

@@ -17,8 +17,8 @@ const OUTAGE = /has no leader|is not ready|cannot accept writes|cannot be read/;
 const WRITES = { "Writes of all nodes": "writes" };
 const CHARTS = site.is_witness ? [["Throughput", "transactions per second", WRITES]] : [
   ["Throughput", "transactions per second", { "This node": "transactions", ...WRITES }],
-  ["Commit latency", "milliseconds", { Median: "median_ms", "99th percentile": "p99_ms" }],
-  ["Conflicts", "per second", { "Errors 40001": "conflicts", "Lock waits": "lock_waits" }],
+  ["Commit latency", "milliseconds, on this node", { Median: "median_ms", "99th percentile": "p99_ms" }],
+  ["Conflicts", "per second, on this node", { "Errors 40001": "conflicts", "Lock waits": "lock_waits" }],
 ];
 
 const hasJournal = ({ kind }) => kind !== "gateway" && kind !== "storage node";
@@ -57,9 +57,10 @@ function Health({ status: { problems = [], draining, cluster, member, member_clu
     ...problems,
     ...lost.map(({ name }) => `Member ${name} cannot be reached from ${member}.`),
   ];
+  const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
   return html`
     <div class="stack" role="status">
-      ${all.map((problem) => html`<${Notice} tone=${OUTAGE.test(problem) ? "bad" : "warning"}>${problem}<//>`)}
+      ${all.map((text) => html`<${Notice} tone=${OUTAGE.test(text) ? "bad" : "warning"}>${withCode(text)}<//>`)}
       ${!all.length && html`<${Notice} tone="good"><strong>Healthy.</strong> This node reports no problems.<//>`}
     </div>`;
 }
@@ -115,7 +116,10 @@ function NodeBox({ name, status, state, children }) {
     </div>`;
 }
 
-const Gateway = ({ node, status }) => html`<${NodeBox} name=${node.name} status=${status} state="gateway" />`;
+const Gateway = ({ node, status }) => html`
+  <${NodeBox} name=${node.name} status=${status} state="gateway">
+    <${Facts} items=${[["State", node.name !== status.name ? "not monitored" : status.ready ? "ready" : "not ready"]]} />
+  <//>`;
 
 function Member({ node, status, cluster }) {
   const isOwn = node.name === status.name;
