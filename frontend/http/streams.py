@@ -319,23 +319,12 @@ class Stream:
         """Encode and send `parts`, yielding to the event loop between batches. Hot path."""
         left = list(reversed(parts))
         while left:
-            lines, last = await waiting.call(self._encode_some, left)  # The watchdog can preempt such a call.
+            # The watchdog can preempt such a call.
+            lines, last = await waiting.call(self._encoder.encode_some, left, SENT_BYTES, STEP_SECONDS)
             await self._send(lines)
             self._advance_cursor(last)
             if left:
                 await asyncio.sleep(0)
-
-    def _encode_some(self, left: list[Part]) -> tuple[list[Line], Part]:
-        """Pop and encode parts until a batch is full. Return its lines and its last part."""
-        encode = self._encoder.encode
-        lines: list[Line] = []
-        size, began = 0, time.monotonic()
-        while True:
-            for line in encode(part := left.pop()):
-                lines.append(line)
-                size += len(line.body)
-            if not left or size > SENT_BYTES or time.monotonic() - began > STEP_SECONDS:
-                return lines, part
 
     async def _send(self, lines: Sequence[Line]) -> None:
         if lines:
@@ -376,6 +365,7 @@ class Stream:
             self._selection.renew()
             relation, rows = found
             if rows:
+                relation = self._selection.still_visible(self._relations.by_oid[relation.oid])
                 await self._send(await waiting.call(self._encoder.rows, commit, relation, catalog, rows))
                 self._cursor = Cursor(commit.lsn, table=relation.oid, key=rows[-1][0])
             if asyncio.get_running_loop().time() >= self._heartbeat_due:

@@ -55,6 +55,8 @@ logger = logging.getLogger(__name__)
 
 RECONCILE_SECONDS = 0.5
 POST_SECONDS_MAX = 30.0
+MESSAGE_BYTES = 4 << 20
+"""A message ends with the transaction, or the part of one, that takes it beyond this size."""
 RETRY_SECONDS = 0.5
 RETRY_SECONDS_MAX = 600.0
 RESTART_SECONDS = 10.0
@@ -183,11 +185,12 @@ class WebhookSender:
         try:
             while True:
                 parts = await follower.next(PROGRESS_SECONDS)
-                lines = [line for part in parts for line in await waiting.call(encoder.encode, part)]
-                if parts:
-                    self._reached = max(self._reached, _end_of(parts[-1]))
-                if lines:
-                    await self._deliver(message_identifier(self._slot.name, self._reached), lines)
+                left = list(reversed(parts))
+                while left:
+                    lines, last = await waiting.call(encoder.encode_some, left, MESSAGE_BYTES, math.inf)
+                    self._reached = max(self._reached, _end_of(last))
+                    if lines:
+                        await self._deliver(message_identifier(self._slot.name, self._reached), lines)
                 self._has_delivered |= any(part.is_erasure for part in parts)  # so that the slot moves
                 if self._silent_until == math.inf and not all(part.is_silent for part in parts):
                     self._silent_until = asyncio.get_running_loop().time() + SILENT_SECONDS_MAX

@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 BACKLOG_BYTES_MIN = 1 << 20
 """The smallest backlog that is worth a fork, which costs the node a few milliseconds, as much as reading part of it."""
 JOB_BYTES_MAX = 4 << 20
-"""The bytes that one worker decodes, in a few tenths of a second. This much is buffered if the consumer stalls."""
+"""The bytes that one worker decodes, in a few tenths of a second."""
+OUTPUT_BYTES_MAX = 16 << 20
+"""The bytes that one worker sends. This much is buffered if the consumer stalls."""
 SENT_BYTES = 64 << 10
 
 
@@ -138,7 +140,7 @@ def _send(
                     break
                 part = part.of(database)
                 decoded_bytes += part.size_bytes
-                if (data := encode(part)) is None:
+                if (data := encode(part)) is None or byte_count + size + len(data) > OUTPUT_BYTES_MAX:
                     last = 0
                     break
                 position, end_lsn = event.position + 1, part.end_lsn

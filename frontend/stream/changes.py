@@ -139,6 +139,11 @@ class Part(msgspec.Struct):
             )
         return found
 
+    def share(self, key: object, output: object, output_bytes: int) -> None:
+        """Put output into `encoded`, unless it is far larger than `size_bytes`, which bounds the cached parts."""
+        if output_bytes <= 16 * self.size_bytes:
+            self.encoded[key] = output
+
     @property
     def catalog(self) -> Catalog:
         """Return the catalog of `database` as of the end of this transaction, or an empty one if it did not exist

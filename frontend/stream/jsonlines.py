@@ -12,6 +12,7 @@ import base64
 import enum
 import time
 from collections.abc import Sequence
+from time import monotonic
 from typing import Any, NamedTuple
 
 import msgspec
@@ -115,8 +116,20 @@ class LineEncoder:
         key = (self._form, chosen, len(messages))
         lines: Sequence[Line] | None = part.encoded.get(key)
         if lines is None:
-            lines = part.encoded[key] = self._changes.encode(part, changes, messages, definitions)
+            lines = self._changes.encode(part, changes, messages, definitions)
+            part.share(key, lines, sum([len(line.body) for line in lines]))
         return lines
+
+    def encode_some(self, left: list[Part], bytes_max: int, seconds_max: float) -> tuple[list[Line], Part]:
+        """Pop and encode parts until either limit is passed. Return their lines and the last of the parts."""
+        lines: list[Line] = []
+        size, began = 0, monotonic()
+        while True:
+            for line in self.encode(part := left.pop()):
+                lines.append(line)
+                size += len(line.body)
+            if not left or size > bytes_max or monotonic() - began > seconds_max:
+                return lines, part
 
     def rows(
         self, commit: CommitPoint, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]

@@ -134,7 +134,8 @@ class PgOutput:
         key = ("pgoutput", self._names, self._format, self._messages)
         encoded: Encoded | None = part.encoded.get(key)
         if encoded is None:
-            encoded = part.encoded[key] = self._encode(part)
+            encoded = self._encode(part)
+            part.share(key, encoded, len(encoded.whole))
         for relation, columns in encoded.relations.items():
             self._permission.require(relation, columns, part)
         if encoded.roots:

@@ -112,7 +112,8 @@ class Selection:
         require_connect(principal)
         self._messages = self._wants_messages and reads_messages(principal)
         given = [relation for relation, is_shown in self._shown.items() if is_shown]
-        self._shown, self._visible = {}, {}
+        latest = {relation.oid: relation for relation in given if relation.oid in catalog.objects}
+        self._shown, self._visible = dict.fromkeys(latest.values(), True), {}
         self._masks = AttributeMasks(self._view)
         for relation in given:
             self.require(relation)
@@ -164,6 +165,12 @@ class Selection:
             if not whole.issuperset(relation.table.row_key):
                 raise history_denied("table", relation.name)
         return found
+
+    def still_visible(self, relation: StreamedRelation) -> StreamedRelation:
+        """Return a table of the snapshot in progress as the consumer may see it now. Raise 42501 if it may not."""
+        if not (found := self.snapshot_relations([relation])):
+            raise self._refusal(relation) or history_denied("table", relation.name)
+        return found[0]
 
     def visible(self, relation: StreamedRelation) -> StreamedRelation | None:
         """Return the table as the consumer may see it under the catalogs set by `move_to`, or None if hidden.

@@ -226,6 +226,8 @@ async def read_hello(reader: asyncio.StreamReader) -> Hello:
 
 def hello_refusal(hello: Hello, cluster: str, purposes: tuple[str, ...], tls: asyncio.StreamWriter | None) -> str:
     """Return the reason to refuse a connection, or "". `tls` is the connection if its certificate must be checked."""
+    if not (hello.name + hello.cluster).isprintable():  # The reason is logged.
+        return "a peer sent a name with control characters"
     if hello.version != PROTOCOL_VERSION:
         return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}"
     if hello.cluster != cluster:

@@ -74,6 +74,7 @@ Command = Callable[["Client", ast.Statement, str, Arguments], Generator[Signal, 
 """A function that runs a utility statement, like `frontend.session.commands.dispatch.run`."""
 
 ROWS_PER_CHECK = 100
+UNDONE_OIDS_MAX = 100_000
 
 ATTEMPT_SECONDS = 0.003
 """How long routines may run in the first attempt of an inline statement, which cannot yield."""
@@ -420,6 +421,9 @@ class SessionRoutines:
         allocated = block.draft.new_oids.copy()
         result = rollback()
         context.undone_oids += allocated[len(block.draft.new_oids) if block.draft else 0 :]
+        if len(context.undone_oids) > UNDONE_OIDS_MAX:  # None may be forgotten, so a handler must not continue.
+            hint = "Divide the work among several statements, and close all cursors between them."
+            raise SqlError("54000", "routines have rolled back too many new objects", hint=hint, severity="FATAL")
         context.check_undone_oids()
         return result
 

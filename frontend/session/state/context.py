@@ -49,8 +49,6 @@ if TYPE_CHECKING:
     from journal.event import Provenance
     from storage.catalog.catalog import Catalog
 
-UNDONE_OIDS_MAX = 100_000
-
 Basis = tuple["Catalog", "Catalog", int]
 """What the privilege checks of a plan depend on: the snapshot's catalog, the current one, and the role."""
 
@@ -338,11 +336,7 @@ class SessionContext:
         """End the session with 57P01 if another node has given one of `undone_oids` to a type.
 
         A rolled-back OID is free on other nodes, and the values that outlived the rollback would assume the new type.
-        End the session with 54000 if there are more than `UNDONE_OIDS_MAX`, because none of them may be forgotten.
         """
-        if len(self.undone_oids) > UNDONE_OIDS_MAX:
-            hint = "Divide the work among several statements, and close all cursors between them."
-            raise SqlError("54000", "routines have rolled back too many new objects", hint=hint, severity="FATAL")
         newest = self.block.newest.catalog
         for oid in self.undone_oids:
             if newest.user_type(oid) or newest.relation_of_type(oid):

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
-from frontend.offload.stream_catch_up import send_backlog
+from frontend.offload.stream_catch_up import SENT_BYTES, send_backlog
 from frontend.stream.lag import Lag
 from frontend.stream.pgoutput import POSTGRES_EPOCH_US, PgOutput, empty_transaction
 from frontend.stream.privileges import Permission, require_connect
@@ -186,27 +186,37 @@ class WalSender:
     async def _stream(self) -> None:
         position = await waiting.call(position_at_lsn, self._tail.log, self._start)
         self._follower = follower = self._tail.follow(position, self.slot.database)
+        left: list[Part] = []
         while True:
             if self._needs_keepalive:
                 self._keepalive()
             self._connection.flush()
             await self._can_write.wait()
-            await self._catch_up(follower)
-            parts = await follower.next(PROGRESS_SECONDS)
+            if left:
+                await asyncio.sleep(0)
+            else:
+                await self._catch_up(follower)
+                left = list(reversed(await follower.next(PROGRESS_SECONDS)))
             if self._services.view.catalogs is not self._checked_catalogs:
                 self._require_login()
-            for part in parts:
-                if self._lacks_images(follower, part):
-                    follower.close()
-                    self._follower = follower = self._tail.follow(part.position, self.slot.database, before_images=True)
-                    break
-                # Row filters need before-images, and may have to wait.
-                self._send(
-                    part, await waiting.call(self._encode, part) if follower.before_images else self._encode(part)
-                )
+            await waiting.call(self._send_some, follower, left)  # The watchdog can preempt such a call.
+            if left and self._lacks_images(follower, left[-1]):
+                follower.close()
+                self._follower = follower = self._tail.follow(left[-1].position, self.slot.database, before_images=True)
+                left = []
             now = time.monotonic()
             for lag in (self.write_lag, self.flush_lag, self.replay_lag):
                 lag.sent(self.sent_lsn, now)
+
+    def _send_some(self, follower: ChangeReader, left: list[Part]) -> None:
+        """Pop, encode and send parts, up to `SENT_BYTES`. Their output can be thousands of times their stored size."""
+        size = 0
+        while left and size <= SENT_BYTES and not self._lacks_images(follower, left[-1]):
+            data = self._encode(part := left.pop())
+            if self._follower is None:  # `stop` was called while the encoder was suspended.
+                return
+            self._send(part, data)
+            size += len(data)
 
     async def _catch_up(self, follower: ChangeReader) -> None:
         """Send the backlog from a forked worker, on another core, if the client is far behind."""
@@ -243,6 +253,7 @@ class WalSender:
             self._connection.send(data)
             self._sent_at = time.monotonic()
             self._counters.byte_count += len(data)
+            self._has_skipped = False  # No empty transaction may be sent inside this one.
         if not part.more:
             self.sent_lsn = part.end_lsn
             if not part.is_silent:

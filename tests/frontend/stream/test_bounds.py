@@ -22,16 +22,21 @@ from unittest.mock import patch
 
 import psycopg
 import pytest
+from greenlet import getcurrent
 
 from deploy.node.server import Node
 from frontend.session.protocol.memory_pressure import end_largest
 from frontend.session.state.client import clients_of
 from frontend.stream import tail
+from frontend.stream.changes import Part
 from frontend.stream.cursors import parse_cursor
+from frontend.stream.pgoutput import PgOutput
+from frontend.stream.snapshot import TableSnapshot
 from frontend.wire.codec.messages import message
 from storage.before_images import BeforeImages
 from storage.encoding import rows
 from storage.mvcc.catalog_history import CatalogHistory
+from storage.waiting import Job
 from tests.deploy.data.test_retention import connect, running
 from tests.frontend.http.stream_client import Line
 from tests.frontend.http.test_webhooks import wait_for
@@ -243,3 +248,61 @@ def test_opening_a_stream_does_not_expand_nested_types(node: Node, client: psyco
         assert next_transaction(stream)
     assert 0 < prepared.call_count < 400
     assert 0 < looked_up.call_count < 400
+
+
+LONG_TEXT = "array_fill(0e-16383, array[300])"  # 3 kB that print as 5 MB
+
+
+def test_replication_waits_for_its_consumer_and_can_be_preempted(
+    node: Node, client: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    encode, calls = PgOutput.encode, list[tuple[object, Part]]()
+
+    def watched(output: PgOutput, part: Part) -> bytes:
+        calls.extend([(getattr(getcurrent(), "waiter", None), part)] if part.changes else [])
+        return encode(output, part)
+
+    monkeypatch.setattr(PgOutput, "encode", watched)
+    client.execute("ALTER TABLE t ADD v numeric[]; CREATE ROLE slow LOGIN SUPERUSER")
+    with replicate(node, b"slow") as peer:
+        for number in range(30):
+            client.execute(f"INSERT INTO t VALUES (%s, 0, {LONG_TEXT})", [number])
+        while len(calls) < 5:  # The sender has read the other rows in one batch by now.
+            assert peer.recv(1 << 20)
+        client.execute("SELECT pg_sleep(0.2)")
+        assert len(calls) < 10
+    assert all(isinstance(waiter, Job) and not part.encoded for waiter, part in calls)
+
+
+def test_webhook_messages_end_by_their_length(client: psycopg.Connection[Any]) -> None:
+    client.execute("ALTER TABLE t ADD v numeric[]")
+    with closing(Receiver()) as receiver:
+        client.execute("SELECT sys.create_webhook('long', %s)", (receiver.url,))
+        for number in range(4):
+            client.execute(f"INSERT INTO t VALUES (%s, 0, {LONG_TEXT})", [number])
+        wait_for(lambda: sum(each.count(b'"insert"') for each in receiver.bodies) >= 4)
+        client.execute("SELECT sys.drop_webhook('long')")
+        assert max(each.count(b'"insert"') for each in receiver.bodies) == 1
+
+
+@pytest.mark.parametrize(
+    "change", ["REVOKE SELECT ON t FROM reader", "ALTER TABLE t ENABLE ROW LEVEL SECURITY", "ALTER TABLE t DROP secret"]
+)
+def test_a_snapshot_obeys_changes_after_other_ddl(
+    node: Node, client: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    read, steps = TableSnapshot.next, ["", "COMMENT ON TABLE t IS 'other DDL'", change]
+
+    async def after_ddl(snapshot: TableSnapshot) -> Any:
+        await asyncio.to_thread(client.execute, steps.pop(0).encode() if steps else b"")
+        return await read(snapshot)
+
+    monkeypatch.setattr(TableSnapshot, "next", after_ddl)
+    monkeypatch.setattr("frontend.stream.snapshot.ROWS_MAX", 1)
+    client.execute(f"CREATE ROLE reader LOGIN; {FILL}; ALTER TABLE t ADD secret int")
+    client.execute("GRANT CONNECT ON DATABASE postgres TO reader; GRANT SELECT ON t TO reader")
+    with follow(node, "now&snapshot=true", "reader") as stream:
+        lines = list(islice((line for line in stream if b"heartbeat" not in line), 8))
+    client.execute("DROP OWNED BY reader; DROP ROLE reader")
+    assert sum(b"secret" in line for line in lines) == 2
+    assert (b'"id":8' if "DROP" in change else b"42501") in lines[-1]
