@@ -71,7 +71,7 @@ def parse_request(query: Mapping[str, str], names: list[str], last_event_id: str
 
     Args:
         names: The names of all parameters in the request, including duplicates.
-        last_event_id: The Last-Event-ID header of a reconnecting EventSource. It overrides `from`.
+        last_event_id: The Last-Event-ID header of a reconnecting EventSource. It overrides `from` and `snapshot`.
 
     Raises:
         HttpError, SqlError: A parameter is unknown, repeated or invalid (22023).
@@ -88,7 +88,7 @@ def parse_request(query: Mapping[str, str], names: list[str], last_event_id: str
         parse_tables(query["tables"]) if "tables" in query else None,
         operations,
         messages,
-        _choice("snapshot", query.get("snapshot", "false"), {"true": True, "false": False}),
+        _choice("snapshot", query.get("snapshot", "false"), {"true": True, "false": False}) and not last_event_id,
         _choice("format", query.get("format", "transaction"), {form.value: form for form in Format}),
         _seconds(query.get("heartbeat")),
     )

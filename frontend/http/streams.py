@@ -141,10 +141,10 @@ def _unavailable(error: waiting.ReadFailed) -> HttpError:
 
 
 class Stream:
-    """The change stream of one HTTP client.
+    """The change stream of one HTTP client. Work that grows with the catalog or the rows runs in `waiting.call`.
 
     Raises:
-        HttpError, SqlError: The requested tables are unavailable, or the role may not read them.
+        SqlError: The role may not log in or connect.
     """
 
     def __init__(
@@ -169,15 +169,10 @@ class Stream:
         self._heartbeat_seconds = wanted.heartbeat_seconds
         self._selection = Selection(tail.view, reader, wanted.tables, wanted.operations, messages=wanted.messages)
         self._snapshot_ts = max(begin.before.commit_ts, tail.view.horizon)
-        self._relations = Relations(tail.view.history.catalogs_at(self._snapshot_ts))
-        try:
-            self._require_tables(wanted.tables or frozenset())
-        except SqlError as error:
-            self._note("refused", error.message)
-            raise
-        self._wants_rows = wanted.snapshot or begin.cursor.table > 0
+        self._catalogs = tail.view.history.catalogs_at(self._snapshot_ts)
         self._last_commit = begin.before
-        self._cursor = begin.cursor
+        # A client that resumes from the first heartbeat must still get the snapshot. No table has an OID below 1.
+        self._cursor = begin.cursor._replace(table=begin.cursor.table or int(wanted.snapshot))
         self._encoder = LineEncoder(wanted.form, self._selection, begin.cursor, endpoint.version)
         self._follower = tail.follow(begin.position, reader.database, before_images=True, tables=wanted.tables)
         self._heartbeat_due = 0.0
@@ -187,7 +182,8 @@ class Stream:
 
     def _require_tables(self, names: frozenset[TableName]) -> None:
         """Require that each table exists, now or at the stream's start, and that the role may read it."""
-        relations = (*self._relations.by_oid.values(), *Relations(self._tail.view.catalogs).by_oid.values())
+        first = Relations(self._catalogs)
+        relations = (*first.by_oid.values(), *Relations(self._tail.view.catalogs, first).by_oid.values())
         database = self.reader.database
         known = {(relation.schema, relation.name): relation for relation in relations if relation.database == database}
         for name in sorted(names):
@@ -243,9 +239,16 @@ class Stream:
         writer = self._writer
         work = receiving = None
         try:
-            if has_regional_limit(self._services, self.reader) and (refusal := await self._refusal_in_region()):
-                self._note("refused", refusal.message)
-                return HttpError.of(refusal).response()
+            try:
+                if self._follower.tables:
+                    await waiting.call(self._require_tables, self._follower.tables)
+                if has_regional_limit(self._services, self.reader) and (refusal := await self._refusal_in_region()):
+                    raise refusal
+            except HttpError as error:
+                return error.response()
+            except SqlError as error:
+                self._note("refused", error.message)
+                return HttpError.of(error).response()
             self._note("stream")
             try:
                 await writer.open(request)
@@ -301,7 +304,7 @@ class Stream:
     async def _send_all(self) -> None:
         now = asyncio.get_running_loop().time
         await self._send_heartbeat()  # gives the client a cursor for the start point
-        if self._wants_rows:
+        if self._cursor.table:
             await self._send_rows()
         while True:
             try:
@@ -311,7 +314,7 @@ class Stream:
             if parts:
                 await self._send_parts(parts)
             else:
-                self._selection.renew()
+                await waiting.call(self._selection.renew)
             if now() >= self._heartbeat_due:
                 await self._send_heartbeat()
 
@@ -351,9 +354,10 @@ class Stream:
     async def _send_rows(self) -> None:
         """Send the initial snapshot: the tables' rows as of the last transaction that the client has."""
         commit, cursor = self._last_commit, self._cursor
-        catalog = self._relations.catalogs.of(self.reader.database) or Catalog({}, 0)
-        self._selection.move_to(self._relations.catalogs)
-        relations = self._selection.snapshot_relations(self._relations.by_oid.values())
+        catalog = self._catalogs.of(self.reader.database) or Catalog({}, 0)
+        self._selection.move_to(self._catalogs)
+        by_oid = (await waiting.call(Relations, self._catalogs)).by_oid
+        relations = await waiting.call(self._selection.snapshot_relations, by_oid.values())
         snapshot = TableSnapshot(self._tail, self._snapshot_ts, relations, cursor.table, cursor.key)
         while True:
             try:
@@ -362,10 +366,10 @@ class Stream:
                 raise await waiting.call(not_retained, self._tail) from None
             if found is None:
                 break
-            self._selection.renew()
+            await waiting.call(self._selection.renew)
             relation, rows = found
             if rows:
-                relation = self._selection.still_visible(self._relations.by_oid[relation.oid])
+                relation = await waiting.call(self._selection.still_visible, by_oid[relation.oid])
                 await self._send(await waiting.call(self._encoder.rows, commit, relation, catalog, rows))
                 self._cursor = Cursor(commit.lsn, table=relation.oid, key=rows[-1][0])
             if asyncio.get_running_loop().time() >= self._heartbeat_due:

@@ -67,7 +67,8 @@ PREEMPTIBLE = frozenset(
         # sys.journal, sys.conflicts and sys.undo_sql.
         "frontend.stream.changes", "frontend.stream.conflicts", "frontend.stream.decoder",
         "frontend.stream.journal_table", "frontend.stream.relations", "frontend.stream.undo",
-        # The encoders of change streams.
+        # The encoders and privilege checks of change streams, whose state belongs to one consumer.
+        "frontend.stream.privileges", "frontend.stream.publications", "frontend.stream.selection",
         "frontend.stream.jsonlines", "frontend.stream.jsonvalues", "frontend.stream.pgoutput", "frontend.stream.text",
         # Libraries that the modules above call, or that call back into them.
         "_collections_abc", "abc", "base64", "codecs", "collections", "contextlib", "copy", "copyreg", "cryptography",

@@ -10,7 +10,7 @@ stack:
   until other sessions have run.
 - Otherwise it is offloaded to a forked worker, provided that it is a statement at a safepoint (`WorkerPool.offload`).
 - Background work, such as an index build or a change stream, is preempted while it evaluates an expression,
-  encodes rows, or decodes an array of composite values.
+  decodes an array of composite values, or runs a `SUSPENDABLE` function.
 
 **Memory.** The growth of the process since the previous tick is charged to the work that is running. Work that has
 taken more than it has left for all others fails with 53200. It can therefore double once more within the limit.

@@ -29,6 +29,7 @@ from typing import Any
 
 import msgspec
 
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
 from frontend.types.collators import collator_of, equality_key
@@ -416,12 +417,15 @@ class Decoder:
                 if self._beyond_history:
                     return False
                 raise
-            after = relation.decode(value)
+            old, after = None if before is None else relation.decode(before), relation.decode(value)
             for place, key_of in enumerate(key_functions):
-                if before is not None:
-                    held[place, key_of(relation.decode(before))] = key
+                if old is not None:
+                    held[place, key_of(old)] = key
                 taken.append(((place, key_of(after)), key))
         return any(held.get(values, key) != key for values, key in taken)
+
+
+SUSPENDABLE.add(Decoder.decode, Decoder.decode_large)
 
 
 def _with_whole_values(read: ReadParts) -> ReadParts:

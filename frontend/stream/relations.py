@@ -6,6 +6,7 @@ import copy
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
+from frontend.evaluation.safepoints import SUSPENDABLE
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Column, Index, MaterializedView, Table, UserType
@@ -166,3 +167,6 @@ class Relations:
                     )
                     self.by_oid[item.oid] = old if is_same and old is not None else StreamedRelation(item, catalog)
         self.by_prefix = {relation.prefix: relation for relation in self.by_oid.values()}
+
+
+SUSPENDABLE.add(Relations.__init__)

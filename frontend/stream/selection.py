@@ -14,6 +14,7 @@ from frontend.access.acl import access_of
 from frontend.access.memberships import LoggedIn
 from frontend.access.privileges import Principal, denied, history_denied, is_secured
 from frontend.errors import SqlError
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
@@ -30,6 +31,7 @@ from frontend.stream.relations import StreamedRelation
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
+from storage.catalog.partitions import ancestors
 from storage.view import StorageView
 
 OPERATIONS = frozenset({int(operation) for operation in Operation})
@@ -86,6 +88,7 @@ class Selection:
         self._wants_messages = messages
         self._catalog: Catalog | None = None
         self._shown: dict[StreamedRelation, bool] = {}
+        self._receiving: set[int] = set()  # OIDs of the tables that must not go missing without an error
         self._catalog_versions: tuple[Catalogs | None, ...] = ()
         self._visible: dict[StreamedRelation, StreamedRelation | None] = {}  # valid for those catalog versions
         self._principal = Principal(self._newest.catalog, who.role)
@@ -111,12 +114,18 @@ class Selection:
             raise SqlError("28000", "the role of this login was dropped, or is not permitted to log in any more")
         require_connect(principal)
         self._messages = self._wants_messages and reads_messages(principal)
-        given = [relation for relation, is_shown in self._shown.items() if is_shown]
-        latest = {relation.oid: relation for relation in given if relation.oid in catalog.objects}
-        self._shown, self._visible = dict.fromkeys(latest.values(), True), {}
+        self._shown, self._visible = {}, {}
         self._masks = AttributeMasks(self._view)
-        for relation in given:
-            self.require(relation)
+        for oid in list(self._receiving):
+            table = catalog.objects.get(oid)
+            if not isinstance(table, Table) or not self._is_requested(table, catalog):
+                self._receiving.remove(oid)
+            elif refusal := self._refusal(table):
+                raise refusal
+
+    def _is_requested(self, table: Table, catalog: Catalog) -> bool:
+        names = [(catalog.objects[each.schema].name, each.name) for each in (table, *ancestors(catalog, table))]
+        return self._tables is None or not self._tables.isdisjoint(names)
 
     def move_to(self, catalogs: Catalogs, before: Catalogs | None = None) -> None:
         """Set the catalog versions, after and before a transaction, for the next privilege checks. Hot path."""
@@ -169,7 +178,7 @@ class Selection:
     def still_visible(self, relation: StreamedRelation) -> StreamedRelation:
         """Return a table of the snapshot in progress as the consumer may see it now. Raise 42501 if it may not."""
         if not (found := self.snapshot_relations([relation])):
-            raise self._refusal(relation) or history_denied("table", relation.name)
+            raise self._refusal(relation.table) or history_denied("table", relation.name)
         return found[0]
 
     def visible(self, relation: StreamedRelation) -> StreamedRelation | None:
@@ -204,47 +213,44 @@ class Selection:
         """Check whether the consumer subscribes to the table and currently has the privileges to read it.
 
         Raises:
-            SqlError: The consumer requested the table by name but may not read it (42501).
+            SqlError: The consumer requested the table by name or is receiving it, but may not read it (42501).
         """
         found = self._shown.get(relation)
         if found is None:
-            if relation.database != self._newest.catalog.database_oid:
+            found = relation.database == self._newest.catalog.database_oid
+            found = found and (self._tables is None or relation.is_among(self._tables))
+            if found and (refusal := self._refusal(relation.table)):
+                if self._tables is not None or relation.oid in self._receiving:
+                    raise refusal
                 found = False
-            elif self._tables is None:
-                found = self._refusal(relation) is None
-            else:
-                found = relation.is_among(self._tables)
-                if found:
-                    self.require(relation)
+            if found:
+                self._receiving.add(relation.oid)
             self._shown[relation] = found
         return found
 
-    def require(self, relation: StreamedRelation) -> None:
-        """Raise SqlError 42501 unless the role may read the whole table."""
-        refusal = self._refusal(relation)
-        if refusal is not None:
-            raise refusal
-
     # ── Privileges ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _refusal(self, relation: StreamedRelation) -> SqlError | None:
+    def _refusal(self, version: Table) -> SqlError | None:
+        """Return the error unless the role may now read all rows, with the columns of this version of the table."""
         principal = self._principal
         if principal.is_superuser:
             return None
-        table = self._view.history.last_known(relation.oid)
+        table = self._view.history.last_known(version.oid)
         schema = self._view.history.last_known(table.schema) if isinstance(table, Table) else None
         reads_all = principal.has_privileges_of(READ_ALL_DATA_ROLE_OID)
         if not (isinstance(table, Table) and isinstance(schema, Schema)):
-            return None if reads_all else denied("table", relation.name)
+            return None if reads_all else denied("table", version.name)
         if not reads_all and "U" not in principal.held(access_of(schema)):
             return denied("schema", schema.name)
-        # A column that has since been dropped no longer has column privileges.
-        granted = [
-            "r" in principal.column_privileges(table, column.number) and not table.columns[column.number - 1].dropped
-            for column in relation.columns
-        ]
-        if "r" not in principal.relation_privileges(table) and not (granted and all(granted)):
-            return denied("table", table.name)
+        if "r" not in principal.relation_privileges(table):
+            # A column that has since been dropped no longer has column privileges.
+            granted = [
+                "r" in principal.column_privileges(table, each.number) and not table.columns[each.number - 1].dropped
+                for each in version.columns
+                if not each.dropped
+            ]
+            if not (granted and all(granted)):
+                return denied("table", table.name)
         if is_secured(table, principal):
             return SqlError(
                 "42501",
@@ -255,3 +261,6 @@ class Selection:
                 hint="Use a role that has BYPASSRLS or owns the table.",
             )
         return None
+
+
+SUSPENDABLE.add(Selection.renew, Selection.snapshot_relations, Selection.shows)

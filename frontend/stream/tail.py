@@ -67,6 +67,7 @@ class JournalTailer:
         self._parts: deque[Part] = deque()
         self._bytes = 0
         self._decoder: Decoder | None = None
+        self._reset_count = 0
         self.step_began = 0.0  # when the running decoder got the event loop
         self._is_dispatching = False  # `_dispatch` is scheduled, or is waiting for before-images
 
@@ -85,7 +86,7 @@ class JournalTailer:
         follower = ChangeReader(self, position, database, before_images, tables)
         self.followers.add(follower)
         decoder = self._decoder
-        if decoder is not None and (decoder.tables is not None or decoder.before_images < before_images):
+        if decoder is None or decoder.tables is not None or decoder.before_images < before_images:
             self._forget()  # the shared decoder may omit data that this follower needs
         self.log.on_append = self._appended
         return follower
@@ -204,13 +205,14 @@ class JournalTailer:
             return
         if self._parts and event.position != self._parts[-1].position + 1:
             self._forget()  # the events in between bypassed the cache
-        decoder = self._decoder
+        decoder, reset_count = self._decoder, self._reset_count
         if decoder is None:
-            decoder = self._decoder = self._new_decoder(event.commit_ts - 1)
+            decoder = self._new_decoder(event.commit_ts - 1)
             decoder.expect(lambda: (each.event for each in new))
         part = decoder.decode(located)
-        if decoder is not self._decoder:
-            return  # followers have come or gone while it waited
+        if reset_count != self._reset_count:
+            return  # followers have come or gone while it waited or was preempted
+        self._decoder = decoder
         new.popleft()
         if part is None:
             self._forget()
@@ -237,6 +239,7 @@ class JournalTailer:
         self._parts.clear()
         self._bytes = 0
         self._decoder = None
+        self._reset_count += 1
 
 
 class ChangeReader:

@@ -17,6 +17,7 @@ from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
+from sys import _getframe
 from typing import Any
 from unittest.mock import patch
 
@@ -25,12 +26,16 @@ import pytest
 from greenlet import getcurrent
 
 from deploy.node.server import Node
+from frontend.offload.watchdog import _is_evaluating
 from frontend.session.protocol.memory_pressure import end_largest
 from frontend.session.state.client import clients_of
 from frontend.stream import tail
 from frontend.stream.changes import Part
 from frontend.stream.cursors import parse_cursor
+from frontend.stream.decoder import Decoder
 from frontend.stream.pgoutput import PgOutput
+from frontend.stream.relations import StreamedRelation
+from frontend.stream.selection import Selection
 from frontend.stream.snapshot import TableSnapshot
 from frontend.wire.codec.messages import message
 from storage.before_images import BeforeImages
@@ -64,8 +69,9 @@ def client(node: Node) -> Iterator[psycopg.Connection[Any]]:
         yield client
 
 
-def follow(node: Node, begin: str = "now", user: str = "postgres") -> Any:
+def follow(node: Node, begin: str = "now", user: str = "postgres", last: str = "") -> Any:
     headers = {"Authorization": "Basic " + b64encode(f"{user}:x".encode()).decode()}
+    headers |= {"Last-Event-ID": last} if last else {}
     url = f"http://127.0.0.1:{node.http_port}/v1/stream?from={begin}"
     return urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=60)
 
@@ -306,3 +312,75 @@ def test_a_snapshot_obeys_changes_after_other_ddl(
     client.execute("DROP OWNED BY reader; DROP ROLE reader")
     assert sum(b"secret" in line for line in lines) == 2
     assert (b'"id":8' if "DROP" in change else b"42501") in lines[-1]
+
+
+@pytest.mark.parametrize("is_event_source", [False, True])
+def test_every_cursor_of_a_snapshot_resumes_it(
+    node: Node, client: psycopg.Connection[Any], is_event_source: bool
+) -> None:
+    def rest(stream: Any) -> list[Line]:
+        lines = [json.loads(stream.readline())]
+        while "truncate" not in str(lines[-1]):
+            lines.append(json.loads(stream.readline()))
+        return lines
+
+    def changes(lines: list[Line]) -> list[Any]:
+        return [change for line in lines for change in line.get("changes", ())]
+
+    client.execute(FILL)
+    with follow(node, start := "now&snapshot=true&tables=t") as stream:
+        client.execute("TRUNCATE t")
+        lines = rest(stream)
+    assert len(changes(lines)) == 9
+    for number, line in enumerate(lines[:-1], 1):
+        cursor = line["cursor"]
+        with follow(node, start, last=cursor) if is_event_source else follow(node, f"{cursor}&tables=t") as stream:
+            assert changes(rest(stream)) == changes(lines[number:])
+
+
+@pytest.mark.parametrize(
+    ("tables", "change", "expected"),
+    [
+        ("", "ALTER TABLE t DROP n", b"insert"),
+        ("", "ALTER TABLE t ADD hidden int", b"42501"),
+        ("", "REVOKE SELECT ON t FROM partly", b"42501"),
+        ("&tables=t", "ALTER TABLE t RENAME TO former; REVOKE SELECT ON former FROM partly; CREATE TABLE t (id int); "
+         "GRANT SELECT ON t TO partly", b"insert"),
+    ],
+)  # fmt: skip
+def test_a_stream_ends_only_if_it_loses_a_table(
+    node: Node, client: psycopg.Connection[Any], tables: str, change: str, expected: bytes
+) -> None:
+    client.execute("CREATE ROLE partly LOGIN; GRANT CONNECT ON DATABASE postgres TO partly")
+    client.execute("GRANT SELECT (id, n) ON t TO partly")
+    with follow(node, f"now{tables}", "partly") as stream:
+        client.execute(FILL)
+        next_transaction(stream)
+        client.execute(change.encode())
+        client.execute("INSERT INTO t VALUES (9)")
+        line = next(line for line in stream if b"insert" in line or b"error" in line)
+    client.execute("DROP OWNED BY partly; DROP ROLE partly")
+    assert expected in line
+
+
+def test_the_watchdog_can_preempt_decoding_and_privilege_checks(
+    node: Node, client: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = set[tuple[str, bool]]()
+
+    def watch(owner: type, name: str) -> None:
+        def watched(*arguments: Any) -> Any:
+            seen.add((name, isinstance(getattr(getcurrent(), "waiter", None), Job) and _is_evaluating(_getframe(1))))
+            return method(*arguments)
+
+        method = getattr(owner, name)
+        monkeypatch.setattr(owner, name, watched)
+
+    client.execute(f"{FILL}; ALTER TABLE t ADD UNIQUE (n)")
+    for owner, name in (methods := [(Selection, "_refusal"), (Decoder, "_exchanges"), (StreamedRelation, "__init__")]):
+        watch(owner, name)
+    with follow(node, "now&snapshot=true&tables=t") as stream:
+        client.execute("UPDATE t SET n = id")
+        client.execute("TRUNCATE t")
+        assert any(b"truncate" in line for line in stream)
+    assert seen == {(name, True) for _, name in methods}
