@@ -3,7 +3,7 @@
 A role can stream a table only if it may SELECT all of it. That requires the privilege on the table or on every column,
 USAGE on the schema, and that row-level security does not apply to the role. `frontend.stream.privileges` has the rule
 for earlier changes. Because a consumer chooses its own cursor, columns and attributes that have since been dropped are
-hidden unless the role has HISTORY.
+hidden unless the role has HISTORY, and SELECT on the table itself.
 """
 
 from __future__ import annotations
@@ -88,7 +88,8 @@ class Selection:
         self._wants_messages = messages
         self._catalog: Catalog | None = None
         self._shown: dict[StreamedRelation, bool] = {}
-        self._receiving: set[int] = set()  # OIDs of the tables that must not go missing without an error
+        self._shown_oids: set[int] = set()  # These tables must not go missing without an error.
+        self._sent_oids: set[int] = set()  # Those of them whose changes have passed the check of history too.
         self._catalog_versions: tuple[Catalogs | None, ...] = ()
         self._visible: dict[StreamedRelation, StreamedRelation | None] = {}  # valid for those catalog versions
         self._principal = Principal(self._newest.catalog, who.role)
@@ -116,11 +117,8 @@ class Selection:
         self._messages = self._wants_messages and reads_messages(principal)
         self._shown, self._visible = {}, {}
         self._masks = AttributeMasks(self._view)
-        for oid in list(self._receiving):
-            table = catalog.objects.get(oid)
-            if not isinstance(table, Table) or not self._is_requested(table, catalog):
-                self._receiving.remove(oid)
-            elif refusal := self._refusal(table):
+        for table in map(catalog.objects.get, self._shown_oids):
+            if isinstance(table, Table) and self._is_requested(table, catalog) and (refusal := self._refusal(table)):
                 raise refusal
 
     def _is_requested(self, table: Table, catalog: Catalog) -> bool:
@@ -131,6 +129,10 @@ class Selection:
         """Set the catalog versions, after and before a transaction, for the next privilege checks. Hot path."""
         if (catalogs, before) != self._catalog_versions:
             self._catalog_versions, self._visible = (catalogs, before), {}
+            if before is not None and (catalog := before.of(self._newest.catalog.database_oid)) is not None:
+                # Forget the tables whose DROP the stream has passed.
+                self._shown_oids -= self._shown_oids.difference(catalog.objects, self._newest.catalog.objects)
+                self._sent_oids &= self._shown_oids
 
     def changes(self, part: Part) -> list[Change]:
         """Return the changes in `part` that the consumer receives. Call `move_to` first. Hot path.
@@ -190,18 +192,21 @@ class Selection:
         if relation not in self._visible:
             is_shown = self.shows(relation)
             found = self._at(relation, self._catalog_versions) if is_shown else None
-            if is_shown and found is None and self._tables is not None:
+            if found is not None:
+                self._sent_oids.add(relation.oid)
+            elif is_shown and (self._tables is not None or relation.oid in self._sent_oids):
                 raise history_denied("table", relation.name)
             self._visible[relation] = found
         return self._visible[relation]
 
     def _at(self, relation: StreamedRelation, versions: tuple[Catalogs | None, ...]) -> StreamedRelation | None:
-        if has_history(self._view, self._principal, relation):
+        now = self._view.history.last_known(relation.oid)
+        reads_history = has_history(self._view, self._principal, relation)
+        if reads_history and (not isinstance(now, Table) or "r" in self._principal.relation_privileges(now)):
             return relation
         numbers = [column.number for column in relation.columns]
-        if not could_read_in_versions(self._principal, relation, numbers, versions):
+        if not (reads_history or could_read_in_versions(self._principal, relation, numbers, versions)):
             return None
-        now = self._view.history.last_known(relation.oid)
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
         masks = {each.number: mask for each in relation.columns if (mask := self._masks.of(each.type, each.fields))}
         if dropped.isdisjoint(numbers) and not masks:
@@ -220,11 +225,11 @@ class Selection:
             found = relation.database == self._newest.catalog.database_oid
             found = found and (self._tables is None or relation.is_among(self._tables))
             if found and (refusal := self._refusal(relation.table)):
-                if self._tables is not None or relation.oid in self._receiving:
+                if self._tables is not None or relation.oid in self._shown_oids:
                     raise refusal
                 found = False
             if found:
-                self._receiving.add(relation.oid)
+                self._shown_oids.add(relation.oid)
             self._shown[relation] = found
         return found
 
@@ -243,12 +248,9 @@ class Selection:
         if not reads_all and "U" not in principal.held(access_of(schema)):
             return denied("schema", schema.name)
         if "r" not in principal.relation_privileges(table):
-            # A column that has since been dropped no longer has column privileges.
-            granted = [
-                "r" in principal.column_privileges(table, each.number) and not table.columns[each.number - 1].dropped
-                for each in version.columns
-                if not each.dropped
-            ]
+            # A column that has since been dropped has no privileges, and `_at` hides it.
+            columns = [each for each in table.columns[: len(version.columns)] if not each.dropped]
+            granted = ["r" in principal.column_privileges(table, each.number) for each in columns]
             if not (granted and all(granted)):
                 return denied("table", table.name)
         if is_secured(table, principal):

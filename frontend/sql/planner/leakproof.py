@@ -1,8 +1,8 @@
 """Identifies leakproof conditions, which may be evaluated on rows that a security barrier hides.
 
 A leakproof condition reveals nothing about a row except through its result. A function that is not leakproof
-(pg_proc.proleakproof) may expose its arguments in an error message. Comparisons of built-in types other than rows never
-fail in Boreal, so they count as leakproof even where PostgreSQL's flag differs. This lets secured tables use indexes.
+(pg_proc.proleakproof) may expose its arguments in an error message. Comparisons of simple built-in types never fail in
+Boreal, so they count as leakproof even where PostgreSQL's flag differs. This lets secured tables use indexes.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from frontend.sql.binder.collations import is_key
 from frontend.sql.plan import logical, walk
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types.casts import CastPath
-from frontend.types.pg_type import UNORDERED, pg_type_rows
+from frontend.types.pg_type import pg_type_rows
 from storage.catalog.type_oids import form_of
 
 COMPARISONS = frozenset({"=", "<>", "<", "<=", ">", ">="})
@@ -73,11 +73,12 @@ def may_leak(node: object) -> bool:
 
 
 def _always_compares(type_oid: int) -> bool:
-    """Check whether values of a type compare without fail. The types inside a row or an array may not have an order."""
+    """Check for a Boolean, date or time, network, numeric, string, interval or bit type.
+
+    A value that contains others may have no order, or be nested too deeply to be compared.
+    """
     fact = pg_type_rows().get(form_of(type_oid))
-    if fact is not None and fact.category == "A":
-        return fact.element not in UNORDERED and _always_compares(fact.element)
-    return fact is not None and fact.kind not in "cp"
+    return fact is not None and fact.category in "BDINSTV"
 
 
 def _is_leakproof_cast(path: CastPath) -> bool:

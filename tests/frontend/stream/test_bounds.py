@@ -26,6 +26,7 @@ import pytest
 from greenlet import getcurrent
 
 from deploy.node.server import Node
+from frontend.http.streams import Stream
 from frontend.offload.watchdog import _is_evaluating
 from frontend.session.protocol.memory_pressure import end_largest
 from frontend.session.state.client import clients_of
@@ -384,3 +385,33 @@ def test_the_watchdog_can_preempt_decoding_and_privilege_checks(
         client.execute("TRUNCATE t")
         assert any(b"truncate" in line for line in stream)
     assert seen == {(name, True) for _, name in methods}
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        (["INSERT INTO t VALUES (9)", "REVOKE SELECT ON t FROM late", "DROP TABLE t"], b"42501"),
+        (["REVOKE SELECT ON t FROM late", "INSERT INTO t VALUES (9)", "GRANT SELECT ON t TO late"], b"42501"),
+        (["INSERT INTO t VALUES (9, 1)", "ALTER TABLE t DROP n"], b'"after":{"id":9}'),
+        (["INSERT INTO t VALUES (9, 1)", "ALTER TABLE t DROP n", "GRANT HISTORY ON t TO late"], b'"after":{"id":9}'),
+    ],
+)
+def test_a_lagging_stream_omits_no_change_silently(
+    node: Node, client: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch, steps: list[str], expected: bytes
+) -> None:
+    send, pending = Stream._send, [*steps, "INSERT INTO marker VALUES (0)"]
+
+    async def stall(stream: Stream, lines: Any) -> None:
+        while lines and pending:
+            await asyncio.to_thread(client.execute, pending.pop(0).encode())
+        await send(stream, lines)
+
+    monkeypatch.setattr(Stream, "_send", stall)
+    client.execute("CREATE ROLE late LOGIN; GRANT CONNECT ON DATABASE postgres TO late")
+    client.execute("GRANT SELECT (id, n) ON t TO late; CREATE TABLE marker (a int); ALTER TABLE marker OWNER TO late")
+    with follow(node, user="late") as stream:
+        client.execute(FILL)
+        next_transaction(stream)
+        line = next(line for line in stream if b"insert" in line or b"error" in line)
+    client.execute("DROP OWNED BY late; DROP ROLE late")
+    assert expected in line

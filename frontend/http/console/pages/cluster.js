@@ -116,9 +116,9 @@ function NodeBox({ name, status, state, children }) {
     </div>`;
 }
 
-const Gateway = ({ node, status }) => html`
-  <${NodeBox} name=${node.name} status=${status} state="gateway">
-    <${Facts} items=${[["State", node.name !== status.name ? "not monitored" : status.ready ? "ready" : "not ready"]]} />
+const Gateway = ({ node: { name }, status }) => html`
+  <${NodeBox} name=${name} status=${status} state="gateway">
+    <${Facts} items=${[["State", name !== status.name ? "not monitored" : status.ready ? "ready" : "not ready"]]} />
   <//>`;
 
 function Member({ node, status, cluster }) {
