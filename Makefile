@@ -52,9 +52,9 @@ check: lint
 test: $(VENV)/.test-ready
 	$(MAKE) -j2 lint pytest
 
-# The first command compiles the modules once. Otherwise every worker would.
+# The first command compiles the modules once. Otherwise every worker would. The second one reports any errors.
 pytest: $(VENV)/.test-ready
-	$(BIN)/python -m pytest --collect-only -qq --ignore=tests/hosts | tail -n 1
+	-$(BIN)/python -m pytest --collect-only -qq --ignore=tests/hosts > /dev/null
 	$(BIN)/python -m pytest -n 5 --dist loadgroup --no-loadscope-reorder --ignore=tests/hosts
 
 # Runs for many hours. `make soak PARTS="frontend cluster"` runs only those parts of tests/soak_parts.py.

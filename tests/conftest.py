@@ -31,7 +31,7 @@ settings.load_profile("any machine")
 
 LONG_FILES = (
     "tests/cluster/test_three_regions", "tests/compat/test_sql", "tests/metamorphic", "tests/simulation", "tests/docs",
-    "tests/cluster", "tests/portable",
+    "tests/cluster", "tests/portable", "tests/loadtest", "tests/storage", "tests/journal",
 )  # fmt: skip
 """These start first, so that no worker ends long after the others."""
 

@@ -3,7 +3,7 @@
     test ──arguments, environment, files──▶ fork server ──fork──▶ monitor ──fork──▶ python -m MODULE …
          ◀──────────────process ID, exit status───────────────────┘
 
-A fork server imports only what its nodes import at their start, so imports on demand stay under test. A forked node
+Of Boreal, a fork server imports only what nodes import at their start, so imports on demand stay under test. A node
 has the hash seed of its fork server. Three take turns, so that replicas that depend on the order of a set still differ.
 """
 
@@ -40,7 +40,7 @@ def _fork_server(turn: int, has_sql: bool, mount_namespace: str) -> tuple[socket
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         command = [sys.executable, "-m", __name__, "deploy.cli.main", "deploy.node.server"]
-        command += ["deploy.node.member_sql"] if has_sql else []
+        command += ["deploy.node.member_sql", "aiohttp.web"] if has_sql else []
         return ours, subprocess.Popen(command, stdin=theirs, stdout=subprocess.DEVNULL, cwd=Path(__file__).parents[1])
 
 
@@ -48,7 +48,7 @@ class ForkedProcess:
     """Runs `python -m` with these arguments in this checkout. The attributes and methods are those of `Popen`.
 
     Args:
-        has_sql: The process is a node that serves SQL, and so would import the SQL engine at its start.
+        has_sql: The process serves SQL or verifies tables, and so would import the SQL engine at its start.
         is_piped: Its standard output goes to `stdout`, and not to `stderr`.
     """
 

@@ -134,7 +134,7 @@ class Server(NodeProcess):
         environment = {**foreign_environment(), **portable, **variables}
         is_usual = (self.checkout, self.python, self.descriptors_max) == (CHECKOUT, sys.executable, 0)
         if self.may_fork and is_usual and not self.environment and not portable:
-            has_sql = "start" in arguments and "frontend" in self.settings.get("roles", "frontend")
+            has_sql = "frontend" in self.settings.get("roles", "frontend")
             return ForkedProcess(arguments, environment, stderr, has_sql=has_sql)
         return subprocess.Popen(
             [self.python, "-m", *arguments],

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import random
+import select
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -76,6 +77,7 @@ class _Actor:
         connection.execute("SET deadlock_timeout = '10ms'")
         self._connection = connection
         self.process = connection.info.backend_pid
+        self.socket = connection.fileno()
         self.is_busy = False
         self.answer = ""
 
@@ -148,7 +150,9 @@ class Stage:
         deadline = time.monotonic() + _STABLE_SECONDS_MAX
         while True:
             assert time.monotonic() < deadline, f"a statement neither ends nor waits for a lock: {self._blocked()}"
-            time.sleep(0.001)
+            select.select([actor.socket for actor in self._actors.values() if actor.is_busy], [], [], 0.005)
+            for actor in self._actors.values():
+                actor.poll()
             # Query before polling, so that a blocked statement that finishes in between is seen as finished.
             blocked = self._blocked()
             for actor in self._actors.values():
@@ -165,6 +169,8 @@ class Stage:
 
     def _blocked(self) -> dict[int, list[int]]:
         processes = [actor.process for actor in self._actors.values() if actor.is_busy]
+        if not processes:
+            return {}
         rows = self._observer.execute("SELECT p, pg_blocking_pids(p) FROM unnest(%s::int[]) p", (processes,)).fetchall()
         return {process: sorted(by) for process, by in rows if by}
 

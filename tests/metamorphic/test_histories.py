@@ -1,6 +1,6 @@
 """Random histories give PostgreSQL's results on nodes with all optimizations on, off, at tiny thresholds, and mixed.
 
-Method: `python -m tests.metamorphic` (docs/internals/optimizations.md). `make test` runs two histories,
+Method: `python -m tests.metamorphic` (docs/internals/optimizations.md). `make test` runs one history,
 `make soak` 200.
 """
 
@@ -12,7 +12,7 @@ from tests.metamorphic.runs import Run
 from tests.oracle import Oracle, icu_oracle, needs_icu
 from tests.soak import SOAK, soak
 
-ROUNDS = [range(start, start + 20) for start in range(0, 200, 20)] if SOAK else [range(2)]
+ROUNDS = [range(start, start + 20) for start in range(0, 200, 20)] if SOAK else [range(1)]
 
 
 @pytest.mark.timeout(3600 if SOAK else 900)

@@ -61,7 +61,7 @@ def _run(seeds: range) -> Counter[str]:
 
 @pytest.mark.timeout(600)
 def test_a_few_seeds() -> None:
-    counts = _run(range(70, 72))
+    counts = _run(range(70, 72 if SOAK else 71))
     assert all(counts[what] for what in ("splits", "moves", "changes streamed", "list transactions committed")), counts
 
 

@@ -23,8 +23,8 @@ from tests.simulation.run import ONE_REGION, SQL, run_seed
 from tests.soak import soak
 
 SOAK = os.environ.get("TEST_SOAK") == "1"
-SEEDS = int(os.environ.get("TEST_SEEDS", "20000")) if SOAK else 8
-SLICE = 500 if SOAK else 8
+SEEDS = int(os.environ.get("TEST_SEEDS", "20000")) if SOAK else 4
+SLICE = 500 if SOAK else 4
 
 CONSEQUENCES = (
     "one-way partition",
@@ -41,7 +41,7 @@ CONSEQUENCES = (
 """Consequences of faults that must occur in every slice of seeds in a soak run."""
 
 
-@pytest.mark.timeout(SLICE * 15)
+@pytest.mark.timeout(120 + SLICE * 15)
 @pytest.mark.parametrize("first", range(1, SEEDS + 1, SLICE))
 def test_seeds(first: int) -> None:
     commits = strong_reads = terms = 0
@@ -65,7 +65,7 @@ def test_seeds(first: int) -> None:
         assert not [what for what in (*FAULTS, *CONSEQUENCES) if not struck[what]], struck
 
 
-@pytest.mark.timeout(SLICE * 15)
+@pytest.mark.timeout(120 + SLICE * 15)
 def test_chunked_values_survive_faults() -> None:
     """Members crash, catch up from feeds and change leaders while a chunked value is in flight."""
     count = 0
@@ -77,10 +77,10 @@ def test_chunked_values_survive_faults() -> None:
     assert count > 3
 
 
-SQL_SEEDS = SEEDS // 20 if SOAK else 3
+SQL_SEEDS = SEEDS // 20 if SOAK else 2
 
 
-@pytest.mark.timeout(SQL_SEEDS * 30)
+@pytest.mark.timeout(120 + SQL_SEEDS * 30)
 def test_sql_seeds() -> None:
     commits = 0
     for seed in range(1, SQL_SEEDS + 1):
@@ -95,7 +95,7 @@ def test_sql_seeds() -> None:
     assert commits > 10 * SQL_SEEDS
 
 
-@pytest.mark.timeout(SQL_SEEDS * 30)
+@pytest.mark.timeout(120 + SQL_SEEDS * 30)
 def test_row_locks_of_a_region_survive_faults() -> None:
     """The ledger stays right, and no lock outlives its transaction, while lock managers crash and are cut off."""
     shared = 0

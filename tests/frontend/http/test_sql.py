@@ -424,7 +424,9 @@ def test_preflights_and_links(server: Server) -> None:
 
 
 def test_http_is_loaded_on_demand_and_requests_time_out() -> None:
-    with Server(http_sql_seconds_max="1") as node, node.connect() as database:
+    node = Server(http_sql_seconds_max="1")
+    node.may_fork = False
+    with node, node.connect() as database:
         assert node.process is not None
         mapped = Path(f"/proc/{node.process.pid}/maps")
         database.execute("create table t (id int)")
