@@ -3,7 +3,7 @@
 A role can stream a table only if it may SELECT all of it. That requires the privilege on the table or on every column,
 USAGE on the schema, and that row-level security does not apply to the role. `frontend.stream.privileges` has the rule
 for earlier changes. Because a consumer chooses its own cursor, columns and attributes that have since been dropped are
-hidden unless the role has HISTORY, and SELECT on the table itself.
+hidden unless the role has HISTORY. Dropped columns also need SELECT on the table itself.
 """
 
 from __future__ import annotations
@@ -208,7 +208,8 @@ class Selection:
         if not (reads_history or could_read_in_versions(self._principal, relation, numbers, versions)):
             return None
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
-        masks = {each.number: mask for each in relation.columns if (mask := self._masks.of(each.type, each.fields))}
+        masked = () if reads_history else relation.columns
+        masks = {each.number: mask for each in masked if (mask := self._masks.of(each.type, each.fields))}
         if dropped.isdisjoint(numbers) and not masks:
             return relation
         self.has_hidden_columns = True

@@ -15,6 +15,7 @@ from frontend.sql.binder.collations import is_key
 from frontend.sql.plan import logical, walk
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types.casts import CastPath
+from frontend.types.collators import INDETERMINATE, string_form
 from frontend.types.pg_type import pg_type_rows
 from storage.catalog.type_oids import form_of
 
@@ -65,8 +66,12 @@ def stable_operand(condition: logical.Expression) -> logical.Expression | None:
 def may_leak(node: object) -> bool:
     """Check whether this node itself can fail or reveal its operands other than through its result."""
     if isinstance(node, logical.Call):
-        compares = node.operator in COMPARISONS and all(_always_compares(part.type) for part in node.arguments)
-        return not (compares or node.proc_oid in _leakproof_functions() or is_key(node))
+        if node.collator is not None and (is_key(node) or not node.collator.is_exact):
+            # With an inexact collator, comparisons use keys, and other functions may be refused at the first row.
+            return node.collator is INDETERMINATE or not (is_key(node) and string_form(node.arguments[0].type))
+        if node.proc_oid in _leakproof_functions():
+            return False
+        return node.operator not in COMPARISONS or not all(_always_compares(part.type) for part in node.arguments)
     if isinstance(node, logical.Cast):
         return not _is_leakproof_cast(node.path)
     return not isinstance(node, _PLAIN)

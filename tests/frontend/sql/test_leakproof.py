@@ -6,7 +6,9 @@ Method: store the hostile texts that each type accepts, and apply every such ope
 from __future__ import annotations
 
 from functools import cache
+from itertools import product
 
+import psycopg
 import pytest
 
 from frontend.sql.planner.leakproof import COMPARISONS, _always_compares
@@ -38,3 +40,32 @@ def test_leakproof_comparisons_never_fail() -> None:
                 query = f"select count(a.v {operator} b.v) from {table(left)} a, {table(right)} b"
                 assert connection.execute(query.encode()).fetchone() != (0,), (left, right)
     assert table.cache_info().currsize > 20
+
+
+HIDDEN = """
+create collation nd (provider = icu, locale = 'und', deterministic = false); create extension citext;
+create table t as select id, 'a' s from generate_series(1, 2) id;
+create view v with (security_barrier) as select * from t where id % 2 = 1
+"""
+FORMS = ["x < y", "x = y", "x ^@ y", "x in (y, 'b')", "x is distinct from y", "x = any('{b}')", "(x, 1) < (y, 2)"]
+
+
+@pytest.mark.long
+def test_no_collation_makes_a_condition_fail_on_a_hidden_row() -> None:
+    with Server() as node, node.connect() as connection:
+        connection.execute(HIDDEN)
+        functions = connection.execute(
+            "select proname || '(x, y) is null', proargtypes[0]::regtype::text, proargtypes[1]::regtype::text "
+            "from pg_proc where proleakproof and pronargs = 2 and proargtypes[0] in (19, 25, 1042)"
+        ).fetchall()
+        operators = [(form, name, name) for form in FORMS for name in ("text", "bpchar", "name", "citext")]
+        ran_count = 0
+        for (condition, left, right), (one, other) in product(functions + operators, [("C", "POSIX"), ("nd", "nd")]):
+            rows = f'select id, s::{left} collate "{one}" x, s::{right} collate "{other}" y from v'
+            try:
+                connection.execute(f"select from ({rows}) z where id <> 3 or {condition}".encode())
+            except (psycopg.NotSupportedError, psycopg.errors.IndeterminateCollation):
+                continue  # It fails without any row.
+            connection.execute(f"select from ({rows}) z where id <> 2 or {condition}".encode())
+            ran_count += 1
+        assert ran_count > 100
