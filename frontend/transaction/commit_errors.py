@@ -104,7 +104,7 @@ def refusal(verdict: Verdict) -> SqlError:
         return SqlError(
             "40001",
             OC000,
-            detail="The transaction's snapshot is older than the conflict window.",
+            detail=verdict.reason or "The transaction's snapshot is older than the conflict window.",
             hint="Retry the transaction; keep writing transactions shorter than the window.",
         )
     if outcome == Outcome.TOO_LARGE:

@@ -218,9 +218,9 @@ class Adjudicator:
             if conflict is not None:
                 return conflict
         if proposal.fragments and (staged is None or staged.fragments_count != proposal.fragments):
-            return Verdict(
-                Outcome.MALFORMED, reason="fragments are missing; the transaction was abandoned or timed out"
-            )
+            if staged is None or not staged.fragments_count:  # A retry can succeed.
+                return Verdict(Outcome.TOO_OLD, reason="The transaction's writes expired before it could commit.")
+            return Verdict(Outcome.MALFORMED, reason="fragments are missing")
         position = self.position + 1
         try:
             self._remember(proposal, position, commit_ts, staged, bulk)

@@ -127,7 +127,7 @@ class ListClient(SqlClient):
 
     async def _count_rows(self, connection: Connection) -> None:
         """Compare the sum of the ranges' row counts with a scan, and check that no scan loses or repeats a row."""
-        table, key = self._chance.choice((("ledger", "token"), ("pile", "batch || number"), ("list", "id")))
+        table, key = self._chance.choice((("ledger", "token"), ("pile", "batch || ' ' || number"), ("list", "id")))
         rows = await connection.query(
             f"SELECT (SELECT count(*) FROM {table}), count({key}), count(DISTINCT {key}) FROM {table}"
         )

@@ -184,7 +184,7 @@ def test_serializable_range_conflicts_with_bulk_transaction() -> None:
 
 
 def test_fragments_missing_is_malformed() -> None:
-    assert Adjudicator().judge(Proposal(1, 0, fragments=2), 100).outcome is Outcome.MALFORMED
+    assert Adjudicator().judge(Proposal(1, 0, fragments=2), 100).outcome is Outcome.TOO_OLD
 
 
 def fragment_of(proposal: Proposal, number: int, writes: list[Write], locks: list[Lock]) -> Fragment:
