@@ -30,6 +30,7 @@ from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, ref
 from frontend.sql.planner.access_paths import SEEK_COST, candidates, filtered, shapes, stripped
 from frontend.sql.planner.cost import Estimates, fixed_columns, reference_to
 from frontend.sql.planner.equivalence_classes import implied, independent, separates_equal_values
+from frontend.sql.planner.leakproof import may_substitute
 from storage.catalog.catalog import Catalog
 from storage.optimizations import ENABLED
 
@@ -393,6 +394,8 @@ class JoinPlanner(Estimates):
         if project is None:
             return self.join(JoinStep("inner", left, below.input, joining, columns), False, goal)
         computed = walk.computed_columns(project)
+        if not may_substitute(tuple(joining), computed):
+            return None
         joining = [walk.substitute(condition, computed) for condition in joining]
         inner = (*left.columns, *below.input.columns)
         joined = self.join(JoinStep("inner", left, below.input, joining, inner), False, goal)
@@ -410,7 +413,7 @@ class JoinPlanner(Estimates):
                 scan = scan.input
                 continue
             replacements = walk.computed_columns(scan)
-            if walk.is_volatile(scan.expressions) or own:
+            if walk.is_volatile(scan.expressions) or own or not may_substitute(tuple(joining), replacements):
                 return None
             joining = [walk.substitute(condition, replacements) for condition in joining]
             projections.append(scan)

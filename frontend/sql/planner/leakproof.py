@@ -63,6 +63,17 @@ def stable_operand(condition: logical.Expression) -> logical.Expression | None:
     return None
 
 
+def may_substitute(tree: object, replacements: dict[int, logical.Expression]) -> bool:
+    """Check that `walk.substitute` would put only leakproof expressions below the security barriers of subqueries.
+
+    A comparison with an outer column may have passed such a barrier, because reading a column cannot fail.
+    """
+    barriers = [item for item in walk.walk(tree) if isinstance(item, logical.Filter) and item.security]
+    return all(
+        is_leakproof(replacements[each]) for item in barriers for each in walk.references(item) & replacements.keys()
+    )
+
+
 def may_leak(node: object) -> bool:
     """Check whether this node itself can fail or reveal its operands other than through its result."""
     if isinstance(node, logical.Call):

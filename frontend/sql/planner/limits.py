@@ -17,7 +17,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import replace
 from frontend.sql.planner.access_paths import stripped
 from frontend.sql.planner.cost import reference_to
-from frontend.sql.planner.leakproof import is_leakproof
+from frontend.sql.planner.leakproof import is_leakproof, may_substitute
 from frontend.sql.planner.partitions import expanded
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
@@ -68,7 +68,7 @@ def push_down_limit(
     The new plan still includes the first `count` rows of `node` ordered by `keys`, and may have more. Without keys, any
     `count` rows are sufficient.
     """
-    if isinstance(node, logical.Project):
+    if isinstance(node, logical.Project) and may_substitute(tuple(keys), walk.computed_columns(node)):
         inner = push_down_limit(node.input, walk.substitute(tuple(keys), walk.computed_columns(node)), count)
         return None if inner is None else replace(node, input=inner)
     if isinstance(node, logical.SetOperation) and node.operation == "union" and node.all and keys:

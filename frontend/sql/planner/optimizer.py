@@ -56,7 +56,7 @@ from frontend.sql.planner.joins import (
     is_single,
     usable,
 )
-from frontend.sql.planner.leakproof import is_leakproof, may_leak
+from frontend.sql.planner.leakproof import is_leakproof, may_leak, may_substitute
 from frontend.sql.planner.limits import push_down_limit, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.partitions import expanded
@@ -607,6 +607,10 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         """Plan `source` so that it yields rows ordered by `keys` without an added sort, or return None."""
         if walk.is_volatile(tuple(keys)):
+            return None
+        if isinstance(source, logical.Project | logical.ProjectSet) and not may_substitute(
+            tuple(keys), walk.computed_columns(source)
+        ):
             return None
         if isinstance(source, logical.Project):
             inner = self._ordered(source.input, _with_replaced(keys, walk.computed_columns(source)), wanted)

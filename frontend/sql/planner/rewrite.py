@@ -33,7 +33,7 @@ from frontend.sql.planner.access_paths import filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
-from frontend.sql.planner.leakproof import is_leakproof, stable_operand
+from frontend.sql.planner.leakproof import is_leakproof, may_substitute, stable_operand
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
 from frontend.types import oids
@@ -415,8 +415,10 @@ def _push_project(plan: logical.Project, conditions: list[logical.Expression]) -
         used = [replacements[identity] for identity in references(condition) if identity in replacements]
         if not _movable(condition) or any(walk.is_volatile(item) or has_subquery(item) for item in used):
             above.append(condition)
-        else:
+        elif may_substitute(condition, replacements):
             down.append(_simplified(walk.substitute(condition, replacements)))
+        else:
+            above.append(condition)
     return filtered(replace(plan, input=push(plan.input, down)), above)
 
 

@@ -69,3 +69,29 @@ def test_no_collation_makes_a_condition_fail_on_a_hidden_row() -> None:
             connection.execute(f"select from ({rows}) z where id <> 2 or {condition}".encode())
             ran_count += 1
         assert ran_count > 100
+
+
+PROBE = "(select id from v where id >= g and id <= g and id > y)"
+OUTER = [
+    f"select from (select g, tell(g) y from generate_series(2, 9) g) o where 1 = {PROBE}",
+    f"select from generate_series(2, 9) g join lateral (select h, tell(g) y from k where h = g) o on h + 5 = {PROBE}",
+    f"select from (values (2), (4)) z (g) join (select h, tell(h) y from k) o on h = g and h + 5 = {PROBE}",
+    f"select from (select h g, tell(h) y from k left join t on false where h < 9) o order by {PROBE} limit 1",
+]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("query", OUTER)
+def test_hidden_rows_do_not_decide_whether_an_outer_column_is_computed(query: str) -> None:
+    with Server() as node, node.connect() as connection:
+        connection.execute(
+            f"{HIDDEN}; create table k (h int primary key); insert into k select generate_series(2, 999); analyze k; "
+            "create function tell(int) returns int stable language plpgsql as "
+            "$$ begin raise notice '%', $1; return 0; end $$"
+        )
+        notices: list[set[str | None]] = []
+        connection.add_notice_handler(lambda notice: notices[-1].add(notice.message_primary))
+        for hidden in (2, 4):
+            notices.append(set())
+            connection.execute(f"update t set id = {hidden} where id > 1; {query}".encode())
+        assert notices[0] == notices[1]
