@@ -95,8 +95,6 @@ def plan(
     """
     planner = Planner(catalog, statistics or NoStatistics(), probes)
     rewritten = statement.plan
-    if statement.volatile and walk.changes_settings(rewritten):
-        rewritten = walk.rewrite_plans(rewritten, _fenced, subqueries=True)
     if probes is not None and statement.parameters:
         rewritten = fold_optional_filters(rewritten, probes)
     rewritten = rewrite(rewritten)
@@ -108,14 +106,6 @@ def plan(
     if optimizations.check_plans:
         invariants.check(statement.plan, finished)
     return replace(statement, plan=finished, cost=planner.cost(physical).total)
-
-
-def _fenced(node: logical.Plan) -> logical.Plan:
-    """Keep conditions out of a barrier view: after set_config(), a stable operand may fail for a hidden row."""
-    if isinstance(node, logical.Filter) and node.security:
-        is_table = isinstance(node.input, logical.Scan | logical.PartitionedScan)
-        return node if is_table else logical.Limit(columns=node.columns, input=node, count=None, offset=None)
-    return node
 
 
 def _hashed_exists(exists: logical.Exists) -> logical.Expression:

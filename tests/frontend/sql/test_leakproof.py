@@ -95,3 +95,31 @@ def test_hidden_rows_do_not_decide_whether_an_outer_column_is_computed(query: st
             notices.append(set())
             connection.execute(f"update t set id = {hidden} where id > 1; {query}".encode())
         assert notices[0] == notices[1]
+
+
+BODIES = [
+    "select * from t where id % 2 = 1",
+    "select * from t where id = (select min(id) from t)",
+    "select t.* from t join t u on t.id + 1 = u.id",
+    "select id from t group by id having sum(id) = 1",
+    "select * from (select id, (select min(id) from t) m from t) z where id = m",
+]
+
+
+@pytest.mark.long
+def test_a_changed_setting_makes_no_condition_fail_on_a_hidden_row() -> None:
+    with Server() as node, node.connect() as connection:
+        connection.execute(
+            f"{HIDDEN}; create function change() returns text stable language plpgsql as "
+            "$$ begin return set_config('a.b', '0', false); end $$"
+        )
+        for body in BODIES:
+            connection.execute(f"drop view v; create view v with (security_barrier) as {body}".encode())
+            failures = 0
+            for low in (2, 3):
+                probe = f"id >= {low} and id <> 0 / current_setting('a.b')::int and change() = '0'"
+                try:
+                    connection.execute(f"set a.b = 1; select from v where {probe}".encode())
+                except psycopg.errors.DivisionByZero:
+                    failures += 1
+            assert failures != 1, body
