@@ -35,7 +35,6 @@ from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
 from frontend.sql.planner.leakproof import is_leakproof, may_substitute, stable_operand
 from frontend.sql.planner.negations import push_down_not
-from frontend.sql.planner.probes import is_known_at_start
 from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -386,11 +385,10 @@ def _tests_own_conditions_first(plan: logical.Plan) -> bool:
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
     """Push conditions into a security barrier. Those that could leak hidden rows always stay above it."""
     down, above = split(conditions, lambda item: _movable(item) and is_leakproof(item))
-    for condition in list(above) if ENABLED.one_time_filters else ():
-        value = stable_operand(condition)
-        if value is not None and (_tests_own_conditions_first(plan.input) or is_known_at_start(value, immutable=True)):
-            # The value is evaluated before any row is read, so its error reveals nothing. One that depends on settings
-            # can still fail later, and so must not be evaluated again for a hidden row.
+    for condition in list(above) if ENABLED.one_time_filters and _tests_own_conditions_first(plan.input) else ():
+        if (value := stable_operand(condition)) is not None:
+            # The value is evaluated before any row is read, so its error reveals nothing. It can still fail later, if a
+            # setting changes, and so must not be evaluated again for a hidden row.
             tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
             above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
             down.append(condition)

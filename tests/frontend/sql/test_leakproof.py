@@ -97,6 +97,7 @@ def test_hidden_rows_do_not_decide_whether_an_outer_column_is_computed(query: st
         assert notices[0] == notices[1]
 
 
+ZONE = "json_array(timestamptz '2020-01-01Z') ->> 0"  # It depends on a setting without calling a stable function.
 BODIES = [
     "select * from t where id % 2 = 1",
     "select * from t where id = (select min(id) from t)",
@@ -111,15 +112,15 @@ def test_a_changed_setting_makes_no_condition_fail_on_a_hidden_row() -> None:
     with Server() as node, node.connect() as connection:
         connection.execute(
             f"{HIDDEN}; create function change() returns text stable language plpgsql as "
-            "$$ begin return set_config('a.b', '0', false); end $$"
+            "$$ begin return set_config('timezone', 'Asia/Tokyo', false); end $$"
         )
         for body in BODIES:
             connection.execute(f"drop view v; create view v with (security_barrier) as {body}".encode())
             failures = 0
             for low in (2, 3):
-                probe = f"id >= {low} and id <> 0 / current_setting('a.b')::int and change() = '0'"
+                probe = f"id >= {low} and id <> 0 / strpos({ZONE}, '+00') and change() <> ''"
                 try:
-                    connection.execute(f"set a.b = 1; select from v where {probe}".encode())
+                    connection.execute(f"set timezone = 'UTC'; select from v where {probe}".encode())
                 except psycopg.errors.DivisionByZero:
                     failures += 1
             assert failures != 1, body
