@@ -375,7 +375,7 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
 
 def _tests_own_conditions_first(plan: logical.Plan) -> bool:
     """Check whether a condition that can fail is sure to be tested last if it is pushed into `plan`."""
-    if isinstance(plan, logical.Project):
+    while isinstance(plan, logical.Project):
         plan = plan.input
     while isinstance(plan, logical.Filter) and not has_subquery(plan.condition):
         plan = plan.input
@@ -385,13 +385,13 @@ def _tests_own_conditions_first(plan: logical.Plan) -> bool:
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
     """Push conditions into a security barrier. Those that could leak hidden rows always stay above it."""
     down, above = split(conditions, lambda item: _movable(item) and is_leakproof(item))
-    for condition in list(above) if ENABLED.one_time_filters and _tests_own_conditions_first(plan.input) else ():
+    for condition in list(above) if ENABLED.one_time_filters else ():
         if (value := stable_operand(condition)) is not None:
             # The value is evaluated before any row is read, so its error reveals nothing. It can still fail later, if a
             # setting changes, and so must not be evaluated again for a hidden row.
             tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
             above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
-            down.append(condition)
+            (down if _tests_own_conditions_first(plan.input) else above).append(condition)
     if isinstance(plan.input, logical.Scan | logical.PartitionedScan):
         both = conjunction([*conjuncts(plan.condition), *down])
         assert both is not None
