@@ -377,7 +377,7 @@ def _tests_own_conditions_first(plan: logical.Plan) -> bool:
     """Check whether a condition that can fail is sure to be tested last if it is pushed into `plan`."""
     while isinstance(plan, logical.Project):
         plan = plan.input
-    while isinstance(plan, logical.Filter) and not has_subquery(plan.condition):
+    while isinstance(plan, logical.Filter) and not plan.security and not has_subquery(plan.condition):
         plan = plan.input
     return isinstance(plan, logical.Scan | logical.PartitionedScan)
 

@@ -99,6 +99,7 @@ def test_hidden_rows_do_not_decide_whether_an_outer_column_is_computed(query: st
 
 ZONE = "json_array(timestamptz '2020-01-01Z') ->> 0"  # It depends on a setting without calling a stable function.
 BODIES = [
+    "select * from secured where id % 2 = 1",
     "select * from t where id % 2 = 1",
     "select * from t where id = (select min(id) from t)",
     "select t.* from t join t u on t.id + 1 = u.id",
@@ -114,8 +115,13 @@ def test_a_changed_setting_makes_no_condition_fail_on_a_hidden_row() -> None:
             f"{HIDDEN}; create function change() returns text stable language plpgsql as "
             "$$ begin return set_config('timezone', 'Asia/Tokyo', false); end $$"
         )
+        connection.execute(
+            "create role viewer in role pg_read_all_data; create table secured as table t; "
+            "alter table secured enable row level security; create policy p on secured using (id > 0)"
+        )
         for body in BODIES:
             connection.execute(f"drop view v; create view v with (security_barrier) as {body}".encode())
+            connection.execute("alter view v owner to viewer")
             failures = 0
             for low in (2, 3):
                 probe = f"id >= {low} and id <> 0 / strpos({ZONE}, '+00') and change() <> ''"
