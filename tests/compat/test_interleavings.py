@@ -223,6 +223,14 @@ def test_statement_is_retried_on_a_new_snapshot_after_a_lock_wait(boreal: Server
     assert found[-1] == "    2 DELETE 1"
 
 
+def test_as_of_follows_a_statement_that_failed_after_a_lock_wait(boreal: Server) -> None:
+    steps = [(1, "BEGIN"), (1, "UPDATE t SET v = 0 WHERE id = 1"), (2, "UPDATE t SET v = 1 / v WHERE id = 1")]
+    found = transcript(
+        [boreal.dsn], [*steps, (1, "COMMIT"), (2, "SELECT count(*) FROM generate_series(1, 3) AS OF POSITION 1")]
+    )
+    assert (found[-3], found[-1]) == ("    2 22012", "    2 SELECT 1 (3)")
+
+
 def test_lock_waiters_are_served_in_fifo_order(boreal: Server) -> None:
     """In PostgreSQL, the second waiter can get ahead of the first when both wake up."""
     found = transcript(

@@ -82,9 +82,10 @@ class StatementRetry:
         """Pass on the locks that the finished statement waited for but did not need, or not at their full strength."""
         if self._waited_for:
             waited_for, self._waited_for = self._waited_for, []
-            if self._block.transaction is not None:
-                release_unneeded(self._block.transaction, waited_for)
-                self._locks.grant_after_downgrade(self._block.transaction)
+            # A failed statement leaves its keys to the next one, which takes no locks if it has AS OF.
+            if (transaction := self._block.transaction) is not None and transaction.lock_manager is not None:
+                release_unneeded(transaction, waited_for)
+                self._locks.grant_after_downgrade(transaction)
 
     def undo_if_conflicting(self, deadline: float) -> Generator[Signal, None, bool]:
         """Check whether the statement's writes conflict with another transaction, so that it must be retried.
