@@ -18,7 +18,7 @@ $(VENV)/.run-ready: pyproject.toml
 	$(BIN)/pip install -q -e .
 	touch $@
 
-# uv takes a fifth of pip's time, but does not read pip's configuration. To use an index other than PyPI, set
+# uv is faster than pip, but does not read pip's configuration. To use an index other than PyPI, set
 # UV_DEFAULT_INDEX, or run `make test UV=false`, which leaves the installation to pip.
 UV := $(BIN)/pip install -q uv && $(BIN)/uv
 $(VENV)/.test-ready: pyproject.toml

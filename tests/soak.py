@@ -13,6 +13,9 @@ soak = pytest.mark.skipif(not SOAK, reason="TEST_SOAK=1 runs it")
 
 SCALE_OUT = bool(os.environ.get("SCALE_OUT"))
 
+IS_MAKE_TEST = not (SOAK or SCALE_OUT or os.environ.get("PORTABLE"))
+"""False in every part of the soak, including those that run the regular tests on another kind of node."""
+
 
 def needs_full_node(reason: str) -> pytest.MarkDecorator:
     """Return a marker that skips a test when its node is a stateless gateway (`tests.server`), for this reason."""
@@ -21,9 +24,9 @@ def needs_full_node(reason: str) -> pytest.MarkDecorator:
 
 def sample(name: str, one_in: int) -> list[pytest.MarkDecorator]:
     """Return the markers that leave all but about one in `one_in` repetitions to the soak. The name decides which."""
-    return [soak] if zlib.crc32(name.encode()) % one_in else []
+    return [soak] if IS_MAKE_TEST and zlib.crc32(name.encode()) % one_in else []
 
 
 def examples(count: int) -> int:
     """Return the number of Hypothesis examples: `count` in the soak, and a third of it otherwise."""
-    return count if SOAK else count // 3
+    return count // 3 if IS_MAKE_TEST else count

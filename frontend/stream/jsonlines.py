@@ -12,7 +12,6 @@ import base64
 import enum
 import time
 from collections.abc import Sequence
-from time import monotonic
 from typing import Any, NamedTuple
 
 import msgspec
@@ -123,12 +122,12 @@ class LineEncoder:
     def encode_some(self, left: list[Part], bytes_max: int, seconds_max: float) -> tuple[list[Line], Part]:
         """Pop and encode parts until either limit is passed. Return their lines and the last of the parts."""
         lines: list[Line] = []
-        size, began = 0, monotonic()
+        size, began = 0, time.monotonic()
         while True:
             for line in self.encode(part := left.pop()):
                 lines.append(line)
                 size += len(line.body)
-            if not left or size > bytes_max or monotonic() - began > seconds_max:
+            if not left or size > bytes_max or time.monotonic() - began > seconds_max:
                 return lines, part
 
     def rows(

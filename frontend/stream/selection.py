@@ -89,7 +89,7 @@ class Selection:
         self._catalog: Catalog | None = None
         self._shown: dict[StreamedRelation, bool] = {}
         self._shown_oids: set[int] = set()  # These tables must not go missing without an error.
-        self._sent_oids: set[int] = set()  # Those of them whose changes have passed the check of history too.
+        self._sent_oids: set[int] = set()  # The subset whose changes have also passed the HISTORY check.
         self._catalog_versions: tuple[Catalogs | None, ...] = ()
         self._visible: dict[StreamedRelation, StreamedRelation | None] = {}  # valid for those catalog versions
         self._principal = Principal(self._newest.catalog, who.role)
@@ -237,7 +237,7 @@ class Selection:
     # ── Privileges ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _refusal(self, version: Table) -> SqlError | None:
-        """Return the error unless the role may now read all rows, with the columns of this version of the table."""
+        """Return a 42501 error unless the role may now read all rows and the columns of this table version."""
         principal = self._principal
         if principal.is_superuser:
             return None

@@ -27,10 +27,10 @@ from frontend.sql.parser.statements import parse
 from tests.compat.differential import Side, parse_script
 from tests.compat.test_sql import SCRIPTS
 from tests.server import Server
-from tests.soak import SOAK
+from tests.soak import IS_MAKE_TEST, SOAK
 
 Connection = psycopg.Connection[Any]
-SLICE = ("stored_forms",)
+SLICE = ("stored_forms",) if IS_MAKE_TEST else ("enums", "stored_forms")
 _SKIPPED = re.compile(
     r"\bpg_(?!typeof|input)|information_schema|\b(xmax|ctid)\b|random|current_query|\bINTO\b", re.IGNORECASE
 )

@@ -10,9 +10,9 @@ import pytest
 
 from tests.metamorphic.runs import Run
 from tests.oracle import Oracle, icu_oracle, needs_icu
-from tests.soak import SOAK, soak
+from tests.soak import IS_MAKE_TEST, SOAK, soak
 
-ROUNDS = [range(start, start + 20) for start in range(0, 200, 20)] if SOAK else [range(1)]
+ROUNDS = [range(start, start + 20) for start in range(0, 200, 20)] if SOAK else [range(1 if IS_MAKE_TEST else 2)]
 
 
 @pytest.mark.timeout(3600 if SOAK else 900)

@@ -141,7 +141,7 @@ def name_key(item: CatalogObject) -> bytes:
 
 
 def plain_name_key(namespace: int, name: str) -> bytes:
-    """Return the key that reserves a name in a namespace. That of a schema's relations is the schema's OID."""
+    """Return the key that reserves a name in a namespace. For a relation, pass its schema's OID."""
     return _NAME_PREFIX + _U32.pack(namespace) + name.encode() + b"\x00"
 
 

@@ -15,7 +15,6 @@ from frontend.errors import SqlError
 from frontend.types.encodings import ENCODINGS, Encoding, Recoder, decode, encode
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import sample
 
 SPOKEN = [encoding for encoding in ENCODINGS if encoding.exact and encoding.codec not in (None, "utf-8")]
 
@@ -27,7 +26,7 @@ def _encoded(character: str, encoding: Encoding) -> bytes | None:
         return None
 
 
-@pytest.mark.parametrize("encoding", [pytest.param(each, id=each.name, marks=sample(each.name, 4)) for each in SPOKEN])
+@pytest.mark.parametrize("encoding", SPOKEN, ids=lambda encoding: encoding.name)
 def test_every_character(oracle: Oracle, encoding: Encoding) -> None:
     characters = [chr(number) for number in range(1, 0x10000) if not 0xD800 <= number < 0xE000]
     known = "".join([character for character in characters if _encoded(character, encoding) is not None])

@@ -183,8 +183,12 @@ def test_serializable_range_conflicts_with_bulk_transaction() -> None:
     assert adjudicator.judge(Proposal(4, 0, ranges=[(OTHER + b"\0\1", OTHER + b"\0\2")]), 200).committed
 
 
-def test_fragments_missing_is_malformed() -> None:
+def test_expired_fragments_are_too_old_and_incomplete_ones_malformed() -> None:
     assert Adjudicator().judge(Proposal(1, 0, fragments=2), 100).outcome is Outcome.TOO_OLD
+    fragments = [fragment_of(Proposal(1, 0), 0, [(KEY, b"", 0)], [])]
+    staged = StagedTransaction(1, fragments.__getitem__)
+    assert staged.add(0, fragments[0])
+    assert Adjudicator().judge(Proposal(1, 0, fragments=2), 100, staged).outcome is Outcome.MALFORMED
 
 
 def fragment_of(proposal: Proposal, number: int, writes: list[Write], locks: list[Lock]) -> Fragment:

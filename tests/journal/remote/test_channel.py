@@ -30,6 +30,8 @@ def test_requests_in_both_directions_and_refusals() -> None:
             await client.connect(Peer("s2", "127.0.0.1", port))
         with pytest.raises(ConnectionRefusedError, match="belongs to cluster other"):
             await Endpoint(real_environment(), "other", "g2", "").connect(Peer("s1", "127.0.0.1", port))
+        with pytest.raises(ConnectionRefusedError, match="control characters"):
+            await Endpoint(real_environment(), "other", "g2\nforged", "").connect(Peer("s1", "127.0.0.1", port))
         channel = await client.connect(Peer("s1", "127.0.0.1", port))
         unanswered = asyncio.ensure_future(channel.call(HOLD, 0))
         assert await asyncio.gather(*(channel.call(DOUBLE, each) for each in range(3))) == [0, 2, 4]
