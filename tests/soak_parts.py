@@ -44,7 +44,7 @@ PARTS = {
     "frontend-stream": Part(("tests/frontend/stream",)),
     "hostile": Part(("tests/frontend/offload/test_hostile_calls.py::test_generated_calls_for_half_an_hour",), 0),
     "compat": Part(("tests/compat",)),
-    "generated": Part(_files("compat", "generated")),
+    "generated": Part(_files("compat", "generated declared_values")),
     "random-cases": Part(_files("compat", "random_routines random_security random_values interleavings")),
     **_shares("metamorphic", 6, Part(_files("metamorphic", "histories"))),
     "deploy": Part(("tests/deploy", "tests/loadtest")),

@@ -52,7 +52,7 @@ def bind_aggregate(
                     "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
                     position=key.expression.position,
                 )
-    is_compared = node.distinct or proc.name in ("min", "max")
+    is_compared = node.distinct or signature(proc).startswith(("min(", "max("))
     call = logical.AggregateCall(
         proc_oid=proc.oid,
         signature=with_collation(query.binding, signature(proc), arguments),

@@ -45,8 +45,11 @@ def bind_call(query: Query, node: ast.FunctionCall) -> logical.Expression:
     if isinstance(bound, logical.SetReturningCall):
         check_set_returning(query, node.position)
         return place_set_returning(query, bound, node.names[-1])
-    is_subscript = node.names[-1] in ("array_lower", "array_upper", "array_position")
-    if is_subscript and isinstance(bound, logical.Call) and is_trigger_arguments(query.binding, bound.arguments[0]):
+    if (
+        isinstance(bound, logical.Call)
+        and bound.signature.startswith(("array_lower(", "array_upper(", "array_position("))
+        and is_trigger_arguments(query.binding, bound.arguments[0])
+    ):
         return shifted(query, bound, -1) or bound  # TG_ARGV starts at 0.
     return bound
 
@@ -156,8 +159,6 @@ def bind_any_call(
             columns=columns,
             position=position,
         )
-    if proc.name == "pg_collation_for":
-        converted = [name_of_collation(binding, converted[0])]
     bound = call(
         binding, proc, result, converted, variadic=node.variadic and proc.variadic == oids.ANY, position=position
     )
@@ -360,6 +361,8 @@ def convert_arguments(
         converted[fixed:] = [
             logical.ArrayConstructor(type=array, elements=tuple(members), position=members[0].position)
         ]
+    if proc.name == "pg_collation_for" and not is_routine(proc.oid):
+        converted = [name_of_collation(binding, converted[0])]
     return converted, result
 
 

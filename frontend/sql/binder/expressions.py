@@ -438,7 +438,7 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
         member = wanted if nested else element
         converted = []
         for value in values:
-            result = coerce_to(binding, value, member, -1 if nested else typmod, "e")
+            result = coerce_to(binding, value, member, typmod, "e")
             if result is None:
                 raise cannot_cast(binding, value.type, member, value.position)
             converted.append(result)
@@ -454,13 +454,21 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
         )
     member_type = common_type(binding, values, "ARRAY")
     assert member_type is not None
-    array_type = member_type if nested else types.require_array(member_type, node.position)
+    array_type = _array_of(query, member_type, node.position)
     if nested and not types.element(member_type):
         raise SqlError(
             "42704", f"could not find element type for data type {types.name(member_type)}", position=node.position
         )
     elements = tuple([to_common(binding, value, member_type, "ARRAY") for value in values])
     return logical.ArrayConstructor(type=array_type, elements=elements, nested=nested, position=node.position)
+
+
+def _array_of(query: Query, member: int, position: int) -> int:
+    """Return the type of an array of such members. An array of arrays has their type."""
+    types = query.binding.types
+    if types.element(member) and types.base(member)[0] != member:
+        raise unsupported("an array of a domain over an array", position=position)
+    return member if types.element(member) else types.require_array(member, position)
 
 
 @binds(ast.Subscript)
@@ -487,9 +495,10 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
     subscripts = tuple([bind_index(query, index, is_slice) for index in node.indexes])
     if is_trigger_arguments(query.binding, operand):
         subscripts = tuple([(shifted(query, lower, 1), shifted(query, upper, 1)) for lower, upper in subscripts])
+    base, typmod = types.base(operand.type, operand.typmod)
     return logical.Subscript(
-        type=operand.type if is_slice else element,
-        typmod=operand.typmod,
+        type=base if is_slice else element,
+        typmod=typmod,
         operand=operand,
         subscripts=subscripts,
         slice=is_slice,
@@ -642,5 +651,5 @@ def bind_subquery(query: Query, node: ast.SubqueryExpression) -> logical.Express
     types = query.binding.types
     if column.type in _VECTORS:
         raise unsupported(f"an array of {types.name(column.type)}", position=position)
-    array = column.type if types.element(column.type) else types.require_array(column.type, position)
+    array = _array_of(query, column.type, position)
     return logical.ArraySubquery(type=array, typmod=column.typmod, plan=plan, position=position)

@@ -205,6 +205,7 @@ def _as_rows(bound: logical.Expression, columns: Sequence[logical.Column]) -> lo
             type=bound.type,
             proc_oid=bound.proc_oid,
             signature=bound.signature,
+            input_collation=bound.input_collation,
             arguments=bound.arguments,
             strict=bound.strict,
             volatile=bound.volatile,

@@ -569,6 +569,8 @@ class _Compiler:
             self.at(place)
             self.line(f"record = {self.name(row_type.record)}")
         rows = f"map(record, {result}.rows)" if self.is_row else f"(row[0] for row in {result}.rows)"
+        if self.is_row and self.types.binding.types.base(result_type)[0] != result_type:
+            rows = f"[{self.call(checked_in_domain, result_type, 'row', 'context')} for row in {rows}]"
         self.line(f"output.extend({rows}); count = {result}.processed; {self.found} = count > 0; {result} = None")
 
     # ── other statements ───────────────────────────────────────────────────────────────────────────────────────────

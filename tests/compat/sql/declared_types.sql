@@ -55,6 +55,7 @@ begin return query execute q; end $$;
 select outcome($q$ select * from like_rows(null::t, 'table loose') $q$);
 select outcome($q$ select * from like_rows(1::pos, 'select -1') $q$);
 create function ordered_rows(q text) returns setof ordered language plpgsql as $$ begin return query execute q; end $$;
+-- diverges: RETURN QUERY checks a domain over a composite type
 select * from ordered_rows('select ''a''::varchar(3), (-1)::numeric(4,1)');
 select * from ordered_rows('select ''a''::varchar(3), 1::numeric(4,1)');
 create function cursor_rows() returns setof t language plpgsql as $$
@@ -294,3 +295,16 @@ insert into d select nullif(p, 1) from d;
 insert into d select (array[1::pos])[2];
 select * from t;
 select * from d;
+
+-- Only built-in functions are special, whatever the name of a routine.
+create function array_lower(text[]) returns int language sql as 'select 5';
+create function bounds() returns trigger language plpgsql as $$
+begin raise notice '% %', array_lower(tg_argv), array_lower(tg_argv, 1); return null; end $$;
+create trigger bounds before insert on d execute function bounds('a');
+insert into d values (1);
+select ('a'::text collate "C").pg_collation_for;
+create function collation_of(x text, out a text, out b int) language sql cost 1e39 as 'select pg_collation_for(x), 1';
+select * from collation_of('a' collate "C");
+select procost from pg_proc where oid = 'collation_of'::regproc;
+create domain yes as bool check (value);
+select false::yes;

@@ -6,6 +6,7 @@ ATOMIC) is stored with qualified names, like a view, and the objects that it use
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any, Literal
 
@@ -122,7 +123,7 @@ def _with_clauses(
         if name in _FLAGS:
             changes[_FLAGS[name]] = value == "true"
         elif name in ("cost", "rows"):
-            changes[name] = float(value)
+            changes[name] = math.inf if float(value) > 3.4e38 else float(value)  # pg_proc shows it as a real
             if changes[name] <= 0:
                 raise SqlError("22023", f"{name.upper()} must be positive")
         else:

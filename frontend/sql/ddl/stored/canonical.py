@@ -75,7 +75,7 @@ def canonical_text(
         trims = {
             item.position for item in ast.nodes(node) if isinstance(item, ast.FunctionCall) and item.syntax == "trim"
         }
-        return _Printer(columns, catalog, trims).top(expression)
+        return str(_Printer(columns, catalog, trims).top(expression))  # It may be a `Word`.
     except _NotPrinted:
         return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
 
