@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import os
+import zlib
 from collections.abc import Generator, Iterator
 from functools import partial
 
@@ -29,11 +30,18 @@ settings.register_profile("any machine", deadline=None, suppress_health_check=[H
 settings.load_profile("any machine")
 
 
-LONG_FILES = (
-    "tests/cluster/test_three_regions", "tests/compat/test_sql", "tests/metamorphic", "tests/simulation", "tests/docs",
-    "tests/cluster", "tests/portable", "tests/loadtest", "tests/storage", "tests/journal",
-)  # fmt: skip
-"""These start first, so that no worker ends long after the others."""
+LONG_FILES = ("tests/cluster/test_three_regions", "tests/compat/test_sql", "tests/metamorphic/test_histories")
+SHORT_FILES = ("tests/frontend/sql", "tests/frontend/types")
+
+
+def _start_order(item: pytest.Item) -> tuple[bool, bool, int]:
+    """Start with the longest files and end with short ones, so that no worker ends long after the others.
+
+    The files between them are mixed. Those of one folder would all wait for timers together, and leave the CPUs idle.
+    """
+    path = item.nodeid.partition("::")[0]
+    is_short = path.startswith(SHORT_FILES)
+    return not path.startswith(LONG_FILES), is_short, 0 if is_short else zlib.crc32(path.encode())
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -43,7 +51,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     With `SOAK_SHARE=2/3`, keep the second of every three tests (`tests.soak_parts`).
     """
     if hasattr(config, "workerinput") and not SOAK:
-        items.sort(key=lambda item: [not item.nodeid.startswith(path) for path in LONG_FILES])
+        items.sort(key=_start_order)
         for item in items:
             if not item.get_closest_marker("xdist_group"):
                 item.add_marker(pytest.mark.xdist_group(f"{item.path.parent.name}.{item.path.stem}"))

@@ -4,7 +4,7 @@
          ◀──────────────process ID, exit status───────────────────┘
 
 Of Boreal, a fork server imports only what nodes import at their start, so imports on demand stay under test. A node
-has the hash seed of its fork server. Three take turns, so that replicas that depend on the order of a set still differ.
+has the hash seed of its fork server. Two take turns, so that replicas that depend on the order of a set still differ.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import IO
 
 _MESSAGE_BYTES_MAX = 1 << 17
-_TURNS = cycle(range(3))
+_TURNS = cycle(range(2))
 
 
 @cache

@@ -62,8 +62,8 @@ class Server(NodeProcess):
         checkout: The source tree to run from.
         python: The interpreter to run.
         descriptors_max: The limit on open files; 0 inherits the limit of this process.
-        may_fork: Start the process with `tests.fork_server`, unless `environment` or one of the last three attributes
-            is set. Clear this to measure the time or the memory that a start takes.
+        may_fork: Start the process with `tests.fork_server`, unless one of the last three attributes is set, or
+            `environment` has a name without `TEST_`. Clear this to measure the time or the memory that a start takes.
         log_offset: The size of `log` at the last start.
         behind: With `SCALE_OUT`, the cluster of which this is the gateway. It starts, stops and dies with this node.
     """
@@ -133,7 +133,8 @@ class Server(NodeProcess):
         portable = PORTABLE if os.environ.get("PORTABLE") else {}
         environment = {**foreign_environment(), **portable, **variables}
         is_usual = (self.checkout, self.python, self.descriptors_max) == (CHECKOUT, sys.executable, 0)
-        if self.may_fork and is_usual and not self.environment and not portable:
+        needs_exec = portable or not all(name.startswith("TEST_") for name in self.environment)
+        if self.may_fork and is_usual and not needs_exec:
             has_sql = "frontend" in self.settings.get("roles", "frontend")
             return ForkedProcess(arguments, environment, stderr, has_sql=has_sql)
         return subprocess.Popen(

@@ -1,7 +1,7 @@
 """A node for the tests of `dsql-strict`, with a clock that tests can advance and with lower limits on object counts.
 
 `python -m tests.compat.dsql_node start …` is `boreal start …`. The clock is ahead by as many seconds as the file
-`$CLOCK_FILE` has bytes. The other limits keep DSQL's values.
+`$TEST_CLOCK_FILE` has bytes. The other limits keep DSQL's values.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ OBJECTS_MAX = 40
 """In place of the limits on tables, views and sequences. Creating 11,000 objects would take too long."""
 
 if __name__ == "__main__":
-    transaction.clock = lambda: monotonic() + os.path.getsize(os.environ["CLOCK_FILE"])
+    transaction.clock = lambda: monotonic() + os.path.getsize(os.environ["TEST_CLOCK_FILE"])
     strict.CHECK_SECONDS = 0.05
     for rule in rules.OBJECT_COUNTS:
         rule.maximum = min(rule.maximum, OBJECTS_MAX)

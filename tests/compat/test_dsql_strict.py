@@ -50,7 +50,7 @@ def connect(server: Server, **options: Any) -> Connection:
 def running(directory: Path, **settings: str) -> Iterator[Server]:
     server = Server(directory, **settings)
     server.module = "tests.compat.dsql_node"
-    server.environment["CLOCK_FILE"] = str(directory / "clock")
+    server.environment["TEST_CLOCK_FILE"] = str(directory / "clock")
     (directory / "clock").touch()
     server.start()
     try:

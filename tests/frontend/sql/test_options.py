@@ -11,7 +11,6 @@ lists reject unknown names.
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -56,6 +55,8 @@ class WatchedServer(Server):
 
     def start(self) -> None:
         self.environment["TEST_UNREAD"] = str(self.report)
+        self.module = "tests.frontend.sql.watched_node"
+        self.may_fork = False
         super().start()
 
     @property
@@ -64,14 +65,7 @@ class WatchedServer(Server):
 
 
 @pytest.fixture
-def watched(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[WatchedServer]:
-    plain = subprocess.Popen
-
-    def start(command: list[str], **options: object) -> object:
-        module = "tests.frontend.sql.watched_node"
-        return plain([module if part == "deploy.cli" else part for part in command], **options)  # type: ignore[call-overload]
-
-    monkeypatch.setattr("tests.server.subprocess.Popen", start)
+def watched(tmp_path: Path) -> Iterator[WatchedServer]:
     with WatchedServer(tmp_path) as server:
         yield server
 
