@@ -99,6 +99,11 @@ def element_type(oid: int) -> int:
     return type_by_oid(oid).element
 
 
+def has_same_values(source: int, target: int) -> bool:
+    """Check whether a value may be relabeled without a cast. Between int4 and the unsigned types, it may not."""
+    return is_binary_coercible(source, target) and (source == oids.INT4) == (target == oids.INT4)
+
+
 def is_binary_coercible(source: int, target: int) -> bool:
     """Check whether a value of type `source` can be used as type `target` without conversion."""
     if source == target or target in _ANY_TYPE:
@@ -189,6 +194,8 @@ def cast_implementation(path: CastPath) -> ScalarImplementation:
         assert path.element is not None
         if path.element.method == "domain":
             return ScalarImplementation(partial(_into_domains, path.element.target), context=True)
+        if path.element.target == oids.BIT and path.element.method == "function":  # It would need the length.
+            raise unsupported(f"cast from type {sql_name(path.source)} to type bit[]")
         return _array_cast(cast_implementation(path.element))
     return _io_cast(path.source, path.target)
 

@@ -46,6 +46,8 @@ TYPES = {
     "varchar(2)": ("varchar", "ab", "abcd"),
     "varchar(2)[]": ("varchar[]", "{ab}", "{abcd}"),
     "numeric(2,1)": ("numeric", "1.5", "1.234"),
+    "oid": ("int", "1", "-1"),
+    "oidvector": ("oid[]", "1 2", "{1,NULL}"),
     "time(0)": ("time", "1:02:03", "1:02:03.25"),
 }
 """For each constrained type: the unconstrained one, a valid value, and an invalid one."""
@@ -61,6 +63,8 @@ FORMS = """
 (BAD)::TYPE
 ARRAY[GOOD, GOOD]
 ARRAY[BAD]::TYPE
+ARRAY[1, NULL]::TYPE
+array_append(GOOD, NULL)
 ARRAY(SELECT GOOD WHERE false)
 (SELECT array_agg(GOOD) FROM generate_series(1, 2))
 (ARRAY[GOOD, BAD])[2]
@@ -87,6 +91,7 @@ least(GOOD, BAD)
 (WITH RECURSIVE r(n, v) AS (SELECT 1, GOOD UNION ALL SELECT 2, BAD FROM r WHERE n = 1) SELECT v FROM r OFFSET 1)
 (SELECT v FROM (SELECT GOOD v WHERE false) a FULL JOIN (SELECT BAD v) b USING (v))
 (SELECT v FROM (SELECT GOOD v WHERE false) a RIGHT JOIN (SELECT BAD v) b USING (v))
+(WITH RECURSIVE q(r, v) AS (SELECT ROW(GOOD), GOOD UNION SELECT ROW(BAD), (r).f1 FROM q) SELECT v FROM q OFFSET 2)
 (SELECT lag(GOOD, 1, BAD) OVER ())
 (SELECT sum(GOOD) FROM generate_series(1, 2))
 (SELECT v FROM unnest(ARRAY[ROW(BAD)]) AS u(v TYPE))
@@ -138,6 +143,7 @@ BODIES = """
 (OUT v TYPE) | BEGIN v := GOOD; SELECT (BAD).w INTO v.w; END
 (OUT v TYPE) | BEGIN v := GOOD; v[cardinality(v) + 1] := (BAD)[1]; END
 (OUT v TYPE) | BEGIN v := GOOD; v[1:cardinality(BAD)] := BAD; END
+(OUT v TYPE) | BEGIN v := GOOD; v[5] := (BAD)[1]; END
 (OUT v TYPE) | BEGIN v := GOOD; v := v || BAD; END
 (OUT v TYPE) | BEGIN v := GOOD; v := array_append(v, (BAD)[1]); END
 (OUT v TYPE) | BEGIN v := GOOD; v.w := (BAD).w; EXCEPTION WHEN check_violation THEN END
@@ -199,7 +205,7 @@ def test_stored_values_are_valid(boreal: Server, oracle: Oracle, name: str) -> N
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[] if name in ("pair", "short") else soak) for name in TYPES])
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[] if name == "short" else soak) for name in TYPES])
 def test_results_of_functions_are_valid(boreal: Server, name: str) -> None:
     """PostgreSQL cannot judge this, because it omits the check in RETURN QUERY."""
     results = {}

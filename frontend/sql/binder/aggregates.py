@@ -52,10 +52,11 @@ def bind_aggregate(
                     "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
                     position=key.expression.position,
                 )
-    is_compared = node.distinct or signature(proc).startswith(("min(", "max("))
+    name = signature(proc)
+    is_compared = node.distinct or name.startswith(("min(", "max("))
     call = logical.AggregateCall(
         proc_oid=proc.oid,
-        signature=with_collation(query.binding, signature(proc), arguments),
+        signature=with_collation(query.binding, name, arguments),
         input_collation=input_collation(query.binding, proc.oid, arguments),
         collators=tuple([collator_for(query.binding, [item]) for item in arguments]) if is_compared else (),
         arguments=tuple(arguments),

@@ -11,7 +11,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder import scopes
 from frontend.sql.binder.clauses import check_subquery
 from frontend.sql.binder.coercion import coerce_to
-from frontend.sql.binder.expressions import bind, bind_elements, bind_index, bind_jsonb_index, field_at
+from frontend.sql.binder.expressions import VECTORS, bind, bind_elements, bind_index, bind_jsonb_index, field_at
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.stored_expressions import assign
 from frontend.sql.binder.write_targets import default_value
@@ -214,7 +214,8 @@ def assign_part(
             position=position if before.position == written.position else None,
         )
     is_slice = any(index.slice for index in indexes)
-    base = types.base(column.type)[0]
+    if (base := types.base(column.type)[0]) in VECTORS:
+        raise unsupported(f"assigning to elements of an {types.name(base)}", position=position)
     wanted = base if is_slice else element
     converted = coerce_to(binding, value, wanted, column.typmod, "a")
     if converted is None:

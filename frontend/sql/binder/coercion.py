@@ -88,7 +88,7 @@ def needs_no_conversion(binding: StatementBinding, source: int, target: int) -> 
         return True
     source = binding.types.base(source)[0]
     path = cast_path(binding, source, target, "i")
-    return source == target or (path is not None and path.method == "binary")
+    return source == target or (path is not None and path.method == "binary" and source != oids.INT4)  # to an oid
 
 
 def can_coerce(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> bool:

@@ -309,7 +309,9 @@ def bind_reference(
     shapes = query.binding.shapes
     columns = []
     for column in entry.columns:
-        mine = query.column(column.name, column.type, column.typmod, shapes.get(column.id))
+        if (shape := shapes.get(column.id)) and is_inside:  # The records of later iterations may have other modifiers.
+            shape = tuple([replace(field, typmod=-1) for field in shape])
+        mine = query.column(column.name, column.type, column.typmod, shape)
         inherit(query.binding, mine, [reference(column)])
         columns.append(replace(mine, table=column.table, attribute=column.attribute))
     changes = entry.definition is None or free_columns(entry.definition)  # the work table has no definition yet

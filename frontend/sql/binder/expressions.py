@@ -41,7 +41,7 @@ RULES: dict[type, Rule] = {}
 
 INT4_MAX = 2**31 - 1
 INT8_MAX = 2**63 - 1
-_VECTORS = (oids.INT2VECTOR, oids.OIDVECTOR)  # stored as lists, so an array of them would look two-dimensional
+VECTORS = (oids.INT2VECTOR, oids.OIDVECTOR)  # stored as lists, so an array of them would look two-dimensional
 
 
 def binds(*kinds: type) -> Callable[[RuleFunction], RuleFunction]:
@@ -279,7 +279,10 @@ def bind_cast(query: Query, node: ast.Cast) -> logical.Expression:
     target, typmod = binding.types.resolve(node.type, binding.search_path)
     operand_node = node.operand
     if isinstance(operand_node, ast.ArrayConstructor) and binding.types.element(target):
-        operand = bind_array(query, operand_node, binding.types.base(target)[0], typmod)
+        operand = bind_array(query, operand_node, binding.types.array(binding.types.element(target)), typmod)
+        if binding.types.base(target)[0] in VECTORS:  # Their input refuses NULL elements.
+            texts = [logical.Constant(type=oids.TEXT, value=text) for text in (" ", "NULL")]
+            operand = call_by_name(binding, "array_to_string", (oids.ANYARRAY, oids.TEXT, oids.TEXT), [operand, *texts])
         if operand.type == target:
             return operand
     else:
@@ -429,7 +432,7 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
             nested = True
         else:
             value = bind(query, item)
-            if value.type in _VECTORS:
+            if value.type in VECTORS:
                 raise unsupported(f"an array of {types.name(value.type)}", position=value.position)
             nested = nested or (types.element(value.type) != 0 and types.fact(value.type).length == -1)
             values.append(value)
@@ -466,9 +469,11 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
 def _array_of(query: Query, member: int, position: int) -> int:
     """Return the type of an array of such members. An array of arrays has their type."""
     types = query.binding.types
-    if types.element(member) and types.base(member)[0] != member:
+    array = types.require_array(types.element(member) or member, position)
+    # Stored definitions, which have this search path, may come from a build that accepted such arrays.
+    if types.element(member) and array != member and tuple(query.binding.search_path) != ("pg_catalog",):
         raise unsupported("an array of a domain over an array", position=position)
-    return member if types.element(member) else types.require_array(member, position)
+    return array
 
 
 @binds(ast.Subscript)
@@ -495,10 +500,9 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
     subscripts = tuple([bind_index(query, index, is_slice) for index in node.indexes])
     if is_trigger_arguments(query.binding, operand):
         subscripts = tuple([(shifted(query, lower, 1), shifted(query, upper, 1)) for lower, upper in subscripts])
-    base, typmod = types.base(operand.type, operand.typmod)
     return logical.Subscript(
-        type=base if is_slice else element,
-        typmod=typmod,
+        type=types.array(element) if is_slice else element,
+        typmod=types.base(operand.type, operand.typmod)[1],
         operand=operand,
         subscripts=subscripts,
         slice=is_slice,
@@ -649,7 +653,7 @@ def bind_subquery(query: Query, node: ast.SubqueryExpression) -> logical.Express
         query.binding.subquery_labels[id(node)] = column.name
         return logical.ScalarSubquery(type=column.type, typmod=column.typmod, plan=plan, position=position)
     types = query.binding.types
-    if column.type in _VECTORS:
+    if column.type in VECTORS:
         raise unsupported(f"an array of {types.name(column.type)}", position=position)
     array = _array_of(query, column.type, position)
     return logical.ArraySubquery(type=array, typmod=column.typmod, plan=plan, position=position)

@@ -362,6 +362,8 @@ class Types:
         if node.dimensions:
             if self.element(oid) and type_oids.is_user_type(oid) and not self.array(oid):
                 raise unsupported("an array of a domain over an array", position=node.position)
+            if oid in (oids.INT2VECTOR, oids.OIDVECTOR):
+                raise unsupported(f"an array of {self.name(oid)}", position=node.position)
             if not (self.element(oid) and self.fact(oid).length == -1):  # an array of arrays is the same type
                 oid = self.require_array(oid, node.position)
         return oid, typmod

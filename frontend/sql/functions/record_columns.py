@@ -13,7 +13,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.types import oids
-from frontend.types.casts import is_binary_coercible
+from frontend.types.casts import has_same_values
 from frontend.types.records import field_types
 
 
@@ -34,7 +34,7 @@ def checked_record(context: Context, wanted: Sequence[int], row: tuple[Any, ...]
         count = f"{len(given)} attribute{'s' if len(given) != 1 else ''}"
         raise SqlError("42804", message, detail=f"Returned row contains {count}, but query expects {len(wanted)}.")
     for place, (one, other) in enumerate(zip(given, wanted, strict=True), 1):
-        if one != other and (types.base(other)[0] != other or not is_binary_coercible(types.base(one)[0], other)):
+        if one != other and (types.base(other)[0] != other or not has_same_values(types.base(one)[0], other)):
             detail = f"Returned type {types.name(one)} at ordinal position {place}, but query expects"
             raise SqlError("42804", message, detail=f"{detail} {types.name(other)}.")
     return row

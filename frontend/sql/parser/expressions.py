@@ -561,8 +561,8 @@ class ExpressionParser(JsonParser):
             return None
         lifting, self.lifting = self.lifting, False
         name = self.simple_type()
-        if name.names[-1] == "bpchar" and not name.modifiers[0].position:
-            name.modifiers = []  # N'...' and char '...' take the length of the string
+        if name.names[-1] in ("bpchar", "bit") and not name.modifiers[0].position:
+            name.modifiers = []  # N'...', char '...' and bit '...' take the length of the string
         result = self.string_of_type(name, position)
         if name.names == ["pg_catalog", "interval"] and not name.modifiers:
             name.interval_fields = self.interval_fields(name.modifiers)

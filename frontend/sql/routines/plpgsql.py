@@ -333,7 +333,8 @@ class _Compiler:
     def in_place_element(self, variable: tree.Variable) -> int:
         """Return the element type of a variable if it is an array that may be changed in place, or else 0."""
         type_oid, types = self.layout.columns[variable.number].type, self.types.binding.types
-        return types.element(type_oid) if types.base(type_oid)[0] == type_oid and ENABLED.in_place_arrays else 0
+        element = types.element(type_oid)  # A domain or an oidvector has elements too, but restricts them.
+        return element if element and types.array(element) == type_oid and ENABLED.in_place_arrays else 0
 
     def assign_element(self, variable: tree.Variable, subscripts: Sequence[ast.Index], sql: tree.Sql) -> bool:
         """Emit `array[i] := value` so that it does not copy the array each time. Return False for any other form."""
@@ -570,7 +571,7 @@ class _Compiler:
             self.line(f"record = {self.name(row_type.record)}")
         rows = f"map(record, {result}.rows)" if self.is_row else f"(row[0] for row in {result}.rows)"
         if self.is_row and self.types.binding.types.base(result_type)[0] != result_type:
-            rows = f"[{self.call(checked_in_domain, result_type, 'row', 'context')} for row in {rows}]"
+            rows = f"({self.call(checked_in_domain, result_type, 'row', 'context')} for row in {rows})"
         self.line(f"output.extend({rows}); count = {result}.processed; {self.found} = count > 0; {result} = None")
 
     # ── other statements ───────────────────────────────────────────────────────────────────────────────────────────

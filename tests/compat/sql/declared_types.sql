@@ -308,3 +308,23 @@ select * from collation_of('a' collate "C");
 select procost from pg_proc where oid = 'collation_of'::regproc;
 create domain yes as bool check (value);
 select false::yes;
+select bit '101', bit(2) '101', '101'::bit;
+create table bits (a bit(3) check (a <> bit '101'), v varbit default bit '110');
+insert into bits values ('101');
+insert into bits values ('100') returning *;
+create view bit_view as select bit '101' as b;
+table bit_view;
+select array[1, 2]::int2vector::text, array['int4'::regtype]::oidvector::text, pg_typeof(('1 2'::oidvector)[0:0]);
+create table vectors (a text check (a <> array[1, 2]::int2vector::text));
+insert into vectors values ('1 2');
+-- diverges: integer[] cannot be cast to bit[]
+select '{5}'::int[]::bit(3)[];
+create domain member as int;
+create domain members as member[];
+create table of_members (a members);
+alter domain member add check (value > 0);
+
+-- Only a row of exactly the table's columns is the whole row.
+create table lowered (a int, b text);
+create trigger bounds before insert on lowered for each row when (row(new.a, lower(new.b))::lowered <> new) execute function bounds('a');
+insert into lowered values (1, 'a'), (2, 'B') returning *;

@@ -6,7 +6,6 @@ ATOMIC) is stored with qualified names, like a view, and the objects that it use
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from typing import Any, Literal
 
@@ -29,6 +28,7 @@ from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
+from frontend.types.floats import round_to_float4
 from storage.catalog.objects import Parameter, Routine, is_temporary
 
 ARGUMENTS_MAX = 100
@@ -123,7 +123,7 @@ def _with_clauses(
         if name in _FLAGS:
             changes[_FLAGS[name]] = value == "true"
         elif name in ("cost", "rows"):
-            changes[name] = math.inf if float(value) > 3.4e38 else float(value)  # pg_proc shows it as a real
+            changes[name] = round_to_float4(float(value))
             if changes[name] <= 0:
                 raise SqlError("22023", f"{name.upper()} must be positive")
         else:

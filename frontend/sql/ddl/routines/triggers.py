@@ -26,7 +26,7 @@ from frontend.sql.ddl.stored.canonical import Word, canonical_text
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
-from frontend.sql.plan.walk import references, rewrite
+from frontend.sql.plan.walk import rewrite
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
@@ -218,18 +218,20 @@ def _condition(
         raise SqlError("42P02", "there is no parameter $1", position=node.condition.position)
     binding.check_literals()
     written: dict[int, str] = {}
-    whole_rows: dict[frozenset[int], int] = {}
+    whole_rows: dict[tuple[int, ...], int] = {}
     for side, ids in (("old", old_ids), ("new", new_ids)):
         for column, identity in zip(table.columns, ids, strict=True):
             written[identity] = Word(f"{side}.{quote_identifier(column.name)}")
-        whole = whole_rows[frozenset(ids) - {0}] = binding.new_id()
+        whole = whole_rows[tuple(filter(None, ids))] = binding.new_id()
         written[whole] = Word(f"{side}.*")
 
     def as_column(item: logical.Expression) -> logical.Expression | None:
         if isinstance(item, logical.Cast) and item.type == oids.RECORD:
             return as_column(item.operand)
-        if isinstance(item, logical.RowConstructor) and item.type == table.type and references(item) in whole_rows:
-            return logical.ColumnRef(type=item.type, id=whole_rows[references(item)], position=item.position)
+        if isinstance(item, logical.RowConstructor) and item.type == table.type:
+            fields = tuple([each.id if isinstance(each, logical.ColumnRef) else 0 for each in item.fields])
+            if fields in whole_rows:
+                return logical.ColumnRef(type=item.type, id=whole_rows[fields], position=item.position)
         return None
 
     condition = rewrite(condition, as_column)
@@ -238,7 +240,7 @@ def _condition(
     for each in used:
         _check_reference(node, table, written[each.id][:3], numbers.get(each.id), each.position)
     text = canonical_text(condition, written, catalog, node.condition, path, keeps_qualifiers=True)
-    return str(text), tuple(sorted({numbers[item.id] for item in used if item.id in numbers}))
+    return text, tuple(sorted({numbers[item.id] for item in used if item.id in numbers}))
 
 
 def _check_reference(node: ast.CreateTrigger, table: Table, side: str, number: int | None, position: int) -> None:

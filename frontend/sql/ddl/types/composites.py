@@ -96,7 +96,7 @@ def alter_composite(environment: DdlEnvironment, node: ast.AlterComposite) -> st
             raise not_owner("table", record.name)  # PostgreSQL reports a composite type as a table here.
         attributes = _altered(environment, record, action)
         if attributes is not None:
-            contained = _types_in(environment.draft.catalog, [each.type for each in attributes if not each.dropped])
+            contained = types_in(environment.draft.catalog, [each.type for each in attributes if not each.dropped])
             if record.oid in contained:
                 raise SqlError("42P16", f"composite type {record.name} cannot be made a member of itself")
             environment.draft.rely_on(*sorted(contained))  # A concurrent change of one could close a cycle.
@@ -143,18 +143,18 @@ def _require_unused(environment: DdlEnvironment, record: CompositeType) -> None:
     catalog = environment.draft.catalog
     for table in catalog.all_of(Table):
         for column in table.columns:
-            if not column.dropped and record.oid in _types_in(catalog, [column.type]):
+            if not column.dropped and record.oid in types_in(catalog, [column.type]):
                 raise SqlError(
                     "0A000",
                     f'cannot alter type "{record.name}" because column "{table.name}.{column.name}" uses it',
                 )
     for item in catalog.objects.values():
         for each in [each for definition in definitions_of(item) for each in references_of(definition.stored)]:
-            if isinstance(each, ValueReference) and record.oid in _types_in(catalog, [each.type]):
+            if isinstance(each, ValueReference) and record.oid in types_in(catalog, [each.type]):
                 raise SqlError("0A000", f'cannot alter type "{record.name}" because a literal in "{item.name}" uses it')
 
 
-def _types_in(catalog: Catalog, given: list[int]) -> set[int]:
+def types_in(catalog: Catalog, given: list[int]) -> set[int]:
     """Return the user-defined types among `given`, and those that they contain at any depth."""
     found, todo = set(), given[:]
     while todo:

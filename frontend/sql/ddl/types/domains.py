@@ -23,12 +23,13 @@ from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.canonical import Word, canonical_text
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.ddl.table_parts.columns import refuse_unstorable, require_usage, resolve_collation
+from frontend.sql.ddl.types.composites import types_in
 from frontend.sql.ddl.types.user_types import require_free_name, require_type
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression
 from frontend.sql.system_catalog import registry
 from storage.catalog import type_oids
-from storage.catalog.objects import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
+from storage.catalog.objects import Column, Constraint, Domain, Table
 
 
 @executes(ast.CreateDomain)
@@ -205,28 +206,14 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
         SqlError: 0A000 if a column contains the domain inside an array, range or composite type.
     """
     catalog = environment.draft.catalog
-
-    def is_of_domain(oid: int) -> bool:
-        return any(found.oid == domain.oid for found in domains_of(catalog, oid))
-
-    def has_inside(column: Column | Field) -> bool:
-        element = type_oids.element_of(column.type)
-        form = catalog.user_type(element or column.type)
-        if isinstance(form, UserMultirange):
-            form = catalog.user_type(form.range)
-        if isinstance(form, UserRange) and is_of_domain(form.subtype):
-            return True
-        return (element != 0 and is_of_domain(element)) or any(
-            is_of_domain(field.type) or has_inside(field) for field in column.fields
-        )
-
     for table in catalog.all_of(Table):
         for column in table.columns:
-            if not column.dropped and has_inside(column):
+            if column.dropped or domain.oid not in types_in(catalog, [column.type]):
+                continue
+            if all(found.oid != domain.oid for found in domains_of(catalog, column.type)):
                 used = f"{table.name}.{column.name}"
                 raise SqlError("0A000", f'cannot alter type "{domain.name}" because column "{used}" uses it')
-            if not column.dropped and is_of_domain(column.type):
-                yield table, column
+            yield table, column
 
 
 def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | None) -> Work:
