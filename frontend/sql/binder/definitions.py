@@ -51,6 +51,9 @@ ADDED_FIELD = 1 << 30
 class StoredLiteral(str):
     """A string literal of a stored definition. It passed the checks of domains and schemas when it was stored."""
 
+    has_cast = True
+    """False if it takes its type from the surrounding expression, so that DDL may since have changed that type."""
+
 
 def parse_query(text: str) -> ast.Select:
     """Parse the text of a view's query."""
@@ -91,9 +94,12 @@ def renamed_tree(stored: str, parser: Callable[[str], Tree], names: Names) -> Tr
     tree = parser(written_text(stored))
     if names:
         _Renaming(tree).apply([pair for pair in zip(references_of(stored), names, strict=True) if pair[1] is not None])
-    for node in ast.nodes(tree):
+    nodes = list(ast.nodes(tree))
+    casts = {id(node.operand) for node in nodes if isinstance(node, ast.Cast) and node.type.names[-1] != "unknown"}
+    for node in nodes:
         if isinstance(node, ast.Constant) and node.kind == "string":
-            node.value = StoredLiteral(node.value)
+            node.value = literal = StoredLiteral(node.value)
+            literal.has_cast = id(node) in casts or node is nodes[0]
     return tree
 
 

@@ -279,10 +279,7 @@ def bind_cast(query: Query, node: ast.Cast) -> logical.Expression:
     target, typmod = binding.types.resolve(node.type, binding.search_path)
     operand_node = node.operand
     if isinstance(operand_node, ast.ArrayConstructor) and binding.types.element(target):
-        operand = bind_array(query, operand_node, binding.types.array(binding.types.element(target)), typmod)
-        if binding.types.base(target)[0] in VECTORS:  # Their input refuses NULL elements.
-            texts = [logical.Constant(type=oids.TEXT, value=text) for text in (" ", "NULL")]
-            operand = call_by_name(binding, "array_to_string", (oids.ANYARRAY, oids.TEXT, oids.TEXT), [operand, *texts])
+        operand = bind_array(query, operand_node, binding.types.base(target)[0], typmod)
         if operand.type == target:
             return operand
     else:

@@ -329,8 +329,12 @@ class StatementBinding:
         try:
             return self.types.input(type_oid, str(text), typmod, cast("Context", context))
         finally:
-            if context.has_skipped_check and not context.is_stored:
-                self.unchecked_literals.append((type_oid, text, typmod, position))
+            if context.has_skipped_check:
+                if not isinstance(text, StoredLiteral):
+                    self.unchecked_literals.append((type_oid, text, typmod, position))
+                elif not text.has_cast:  # Checking it now would run the domain's code as whoever reads the definition.
+                    message = f"a stored literal was not checked against type {self.types.name(type_oid)}"
+                    raise SqlError("42804", message, hint="Recreate the definition, with a cast on the literal.")
 
     def check_literals(self) -> None:
         """Run the checks of the domains in the literals that the client has written. Call this after binding.

@@ -328,3 +328,33 @@ alter domain member add check (value > 0);
 create table lowered (a int, b text);
 create trigger bounds before insert on lowered for each row when (row(new.a, lower(new.b))::lowered <> new) execute function bounds('a');
 insert into lowered values (1, 'a'), (2, 'B') returning *;
+create or replace trigger bounds before update on lowered for each row when (row(new.a, new.b)::lowered is distinct from row(old.a, old.b)::lowered) execute function bounds('a');
+alter table lowered add c int;
+update lowered set c = 1 returning *;
+create table no_columns ();
+create trigger bounds before delete on no_columns for each row when (old is null) execute function bounds('a');
+create index on lowered ((array[a]::int2vector = '1'));
+
+-- Stored literals keep their types when those of columns change.
+create domain ident text check (value ~ '^[a-z]+$');
+create function trusting(x ident) returns text immutable language sql as 'select x';
+create table retyped (a text[] check (trusting((coalesce(a, '{X}'))[1]) <> ''), b timestamp check (b >= '2020-01-01 12:00' and b <= current_date and extract(year from b) > 0));
+alter table retyped alter a type ident[], alter b type date;
+insert into retyped values (null, null);
+insert into retyped values ('{a}', '2020-01-01');
+create table fields (a text, b ident[]);
+create function second(x fields default '(1,{b})') returns text language sql as 'select x.b[1]';
+create view of_fields as select (coalesce(null::fields, '(1,{b})')).b[1];
+select second(), * from of_fields;
+drop view of_fields;
+alter table fields drop a, add z text;
+select second();
+create table watched (a text[]);
+insert into watched values (null);
+create temp view watching as select trusting((coalesce(a, '{X}'))[1]) from watched;
+-- connection two
+-- diverges: another session's temporary view does not prevent DDL
+alter table watched alter a type ident[];
+-- connection one
+do $$ begin perform * from watching; exception when check_violation or datatype_mismatch then raise notice 'refused'; end $$;
+drop view watching;

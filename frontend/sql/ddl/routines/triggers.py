@@ -218,20 +218,20 @@ def _condition(
         raise SqlError("42P02", "there is no parameter $1", position=node.condition.position)
     binding.check_literals()
     written: dict[int, str] = {}
-    whole_rows: dict[tuple[int, ...], int] = {}
+    whole_rows: dict[int, int] = {}  # The column id for each position at which OLD or NEW is written.
+    named = [item for item in ast.nodes(node.condition) if isinstance(item, ast.ColumnReference)]
     for side, ids in (("old", old_ids), ("new", new_ids)):
         for column, identity in zip(table.columns, ids, strict=True):
             written[identity] = Word(f"{side}.{quote_identifier(column.name)}")
-        whole = whole_rows[tuple(filter(None, ids))] = binding.new_id()
+        whole = binding.new_id()
+        whole_rows |= {item.position: whole for item in named if item.names[0] == side}
         written[whole] = Word(f"{side}.*")
 
     def as_column(item: logical.Expression) -> logical.Expression | None:
         if isinstance(item, logical.Cast) and item.type == oids.RECORD:
             return as_column(item.operand)
-        if isinstance(item, logical.RowConstructor) and item.type == table.type:
-            fields = tuple([each.id if isinstance(each, logical.ColumnRef) else 0 for each in item.fields])
-            if fields in whole_rows:
-                return logical.ColumnRef(type=item.type, id=whole_rows[fields], position=item.position)
+        if isinstance(item, logical.RowConstructor) and item.type == table.type and item.position in whole_rows:
+            return logical.ColumnRef(type=item.type, id=whole_rows[item.position], position=item.position)
         return None
 
     condition = rewrite(condition, as_column)

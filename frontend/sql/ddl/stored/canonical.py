@@ -34,7 +34,7 @@ from frontend.types.collations import collation_names, require_collation, writte
 from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Relation
-from storage.catalog.type_oids import element_of, is_user_type
+from storage.catalog.type_oids import is_user_type
 
 _SPECIAL_FUNCTIONS = frozenset(
     {"extract", "overlay", "position", "substring", "btrim", "ltrim", "rtrim", "normalize", "is_normalized", "timezone"}
@@ -85,6 +85,8 @@ def _as_written(
 ) -> str:
     """Return the text of the syntax tree, with columns unqualified because the table may be renamed."""
     tree = deepcopy(node)
+    if isinstance(tree, ast.Constant) and catalog.relation_of_type(expression.type) is not None:
+        tree = _cast(tree, expression.type, Types(catalog))
     constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant) and item.position]
     normalize_literals(tree, constants, catalog, search_path)
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
@@ -141,7 +143,7 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
     def cast(value: ast.Expression, oid: int) -> ast.Expression:
         if isinstance(value, ast.NamedArgument):
             return ast.NamedArgument(value.name, cast(value.value, oid))
-        has_type = isinstance(value, ast.Cast) and value.position == value.operand.position  # from `_write_types`
+        has_type = isinstance(value, ast.Cast) and value.position == value.operand.position  # from `write_types`
         if has_type or not oid:
             return value
         return value if _may_truncate(types, oid) else _cast(value, oid, types)
@@ -205,7 +207,8 @@ def replace_shorthand(tree: ast.Node, binding: StatementBinding) -> None:
         if catalog.relation_of_type(oid) is not None:
             rows = [constructed(oid if isinstance(each, list) else types.element(oid), each) for each in value]
             return _cast(ast.ArrayConstructor(rows), oid, types)
-        return ast.Constant("string", type_by_oid(oid).output(value, plain_context(catalog)))
+        literal = ast.Constant("string", type_by_oid(oid).output(value, plain_context(catalog)))
+        return _cast(literal, oid, types) if is_user_type(oid) else literal
 
     labels = [(node, label(node.expression, {})) for node in nodes if isinstance(node, ast.Target) and not node.alias]
     casts = {id(node.operand): [node] for node in nodes if isinstance(node, ast.Cast)}  # The usual parent.
@@ -264,10 +267,10 @@ def normalize_literals(
     for each in constants:
         if each.value is not None:
             values.setdefault(each.position, {})[each.type] = each.value
-            if is_user_type(each.type) or each.type in _NAMED_TYPES:
+            if each.type >= oids.FIRST_USER_OID or each.type in _NAMED_TYPES:
                 typed[each.position] = each.type
     if typed:
-        _write_types(tree, typed, Types(catalog))
+        write_types(tree, typed, Types(catalog))
     for node in ast.nodes(tree):
         if written := ast.collation_of(node):
             written[:] = collation_names(catalog, require_collation(catalog, search_path, written).oid)
@@ -307,17 +310,13 @@ def _qualify_types(tree: ast.Node, catalog: Catalog, search_path: Sequence[str])
                 node.names = types.qualified_name(oid)
 
 
-def _write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
+def write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
     """Add a cast to each string literal that has none and whose position is in `typed`."""
 
     def with_type(child: object) -> object:
         if isinstance(child, ast.Constant) and child.kind == "string" and child.position in typed:
-            oid = typed[child.position]
-            element = element_of(oid)
-            names = [type_by_oid(oid).name] if oid in _NAMED_TYPES else types.qualified_name(element or oid)
-            name = ast.TypeName(names, dimensions=[-1] if element else [])
-            return ast.Cast(child, name, position=child.position)
-        _write_types(child, typed, types)
+            return ast.Cast(child, _cast(child, typed[child.position], types).type, position=child.position)
+        write_types(child, typed, types)
         return child
 
     if isinstance(node, ast.Node) and not (isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant)):
@@ -393,6 +392,8 @@ class _Printer:
                 return f"NULLIF({self.text(left)}, {self.text(right)})"
             case logical.MinMax(greatest=greatest, arguments=arguments):
                 return f"{'GREATEST' if greatest else 'LEAST'}({self.list(arguments)})"
+            case logical.ArrayConstructor(type=oids.INT2VECTOR | oids.OIDVECTOR):
+                raise _NotPrinted
             case logical.ArrayConstructor(elements=elements, nested=False) if elements:
                 return f"ARRAY[{self.list(elements)}]"
             case logical.ArrayConstructor(elements=()):

@@ -29,10 +29,11 @@ from frontend.sql.binder.stored_expressions import (
 )
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.row_functions import row_values
-from frontend.sql.ddl.stored.canonical import canonical_text, spell_out
+from frontend.sql.ddl.stored.canonical import canonical_text, spell_out, write_types
 from frontend.sql.ddl.stored.definitions import with_same_calls
 from frontend.sql.ddl.stored.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
+from frontend.sql.deparse.stored_text import private_tree
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
@@ -76,6 +77,18 @@ class BoundView(NamedTuple):
 def stored(environment: DdlEnvironment, text: str) -> ast.Expression:
     """Return the shared syntax tree of a stored expression."""
     return stored_expression(environment.draft.catalog, text)
+
+
+def with_typed_literals(environment: DdlEnvironment, text: str, table: Table) -> ast.Expression:
+    """Return the tree of a stored expression, with casts that keep its literals' types when those of columns change."""
+    tree: ast.Expression = private_tree(environment.draft.catalog, text)
+    bound = _bind(environment, tree, "USING", table=table, search_path=STORED_PATH).expression
+    typed = {each.position: each.type for each in walk(bound) if isinstance(each, logical.Constant)}
+    for call in ast.nodes(tree):
+        if isinstance(call, ast.FunctionCall) and call.syntax in ("extract", "normalize", "is normalized"):
+            typed.pop(call.arguments[0 if call.syntax == "extract" else -1].position, None)  # It is a keyword.
+    write_types(tree, typed, Types(environment.draft.catalog))
+    return tree
 
 
 def _bind(

@@ -248,7 +248,9 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
             return part
         element = ast.IndexElement(
             name=after.columns[part.number - 1].name if part.expression is None else None,
-            expression=None if part.expression is None else expressions.stored(environment, part.expression),
+            expression=expressions.with_typed_literals(environment, part.expression, before)
+            if part.expression
+            else None,
             opclass=[part.operator_class] if part.operator_class else [],
             descending=part.descending,
             nulls_first=part.nulls_first,
@@ -259,7 +261,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
 
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
-        predicate = _predicate_text(environment, after, expressions.stored(environment, predicate))
+        predicate = _predicate_text(environment, after, expressions.with_typed_literals(environment, predicate, before))
     structure = "" if index.operators else _structure(index.method, key)
     index = msgspec.structs.replace(index, key=key, predicate=predicate, structure=structure)
     check_exclusion(environment, index)

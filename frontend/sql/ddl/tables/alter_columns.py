@@ -346,13 +346,13 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
                 draft.put(rebound)
         for item in draft.catalog.attachments_of(source.oid):
             assert isinstance(item, CatalogObject)
-            nodes = [expressions.stored(environment, text) for text in item.expressions]
+            nodes = [expressions.with_typed_literals(environment, text, source) for text in item.expressions]
             rebound_texts = [
                 expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
             ]
             draft.put(msgspec.structs.replace(item, expressions=tuple(rebound_texts)))
+        after = _rebound_checks(environment, source, after, {column.number for column, _ in changes})
         for _, changed in changes:
-            after = _rebound_checks(environment, after, changed)
             for child, constraint in constraints.check_reference_types(environment, after, changed):
                 references[constraint.oid] = child, constraint
     if not is_rewritten:
@@ -475,12 +475,12 @@ def _converted_default(environment: DdlEnvironment, before: Column, after: Colum
         ) from None
 
 
-def _rebound_checks(environment: DdlEnvironment, table: Table, column: Column) -> Table:
-    """Return the table with the CHECK constraints on `column` bound again for the column's new type."""
+def _rebound_checks(environment: DdlEnvironment, before: Table, table: Table, retyped: set[int]) -> Table:
+    """Return the table with the CHECK constraints on the columns with these numbers bound for their new types."""
     rebound = []
     for constraint in table.constraints:
-        if constraint.kind == "c" and column.number in constraint.columns and constraint.expression is not None:
-            node = expressions.stored(environment, constraint.expression)
+        if constraint.kind == "c" and retyped.intersection(constraint.columns) and constraint.expression is not None:
+            node = expressions.with_typed_literals(environment, constraint.expression, before)
             bound = expressions.bind_row_expression(environment, node, table, "CHECK", None)
             constraint = msgspec.structs.replace(constraint, expression=bound.text)
         rebound.append(constraint)
