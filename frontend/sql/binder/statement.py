@@ -332,7 +332,7 @@ class StatementBinding:
             if context.has_skipped_check:
                 if not isinstance(text, StoredLiteral):
                     self.unchecked_literals.append((type_oid, text, typmod, position))
-                elif not text.has_cast:  # Checking it now would run the domain's code as whoever reads the definition.
+                elif not text.has_cast:  # Checking it now would run the domain's code as the role that is binding.
                     message = f"a stored literal was not checked against type {self.types.name(type_oid)}"
                     raise SqlError("42804", message, hint="Recreate the definition, with a cast on the literal.")
 
