@@ -98,7 +98,8 @@ class WebhookSenders:
         """Keep the set of running senders up to date until the task is canceled."""
         timeout = aiohttp.ClientTimeout(total=POST_SECONDS_MAX)
         headers = {"Content-Type": "application/json", "User-Agent": f"Boreal/{self._version}"}
-        async with aiohttp.ClientSession(timeout=timeout, headers=headers) as session:
+        cookies = aiohttp.DummyCookieJar()  # One receiver must not see the cookies of another.
+        async with aiohttp.ClientSession(timeout=timeout, headers=headers, cookie_jar=cookies) as session:
             try:
                 while True:
                     self._reconcile(session)
@@ -238,12 +239,14 @@ class WebhookSender:
             async with self._session.post(
                 self._webhook.url, data=body, headers=headers, allow_redirects=False
             ) as response:
-                status = f"{response.status} {response.reason}"[:ERROR_CHARACTERS_MAX]
-                return None if 200 <= response.status < 300 else status
+                if 200 <= response.status < 300:
+                    return None
+                failure = f"{response.status} {response.reason}"
         except TimeoutError:
             return f"no response within {POST_SECONDS_MAX:g} s"
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            return (str(error) or type(error).__name__)[:ERROR_CHARACTERS_MAX]
+            failure = str(error) or type(error).__name__
+        return "".join([each if each.isprintable() else "?" for each in failure[:ERROR_CHARACTERS_MAX]])
 
     async def _store_failure(self, identifier: str, body: bytes, attempts: int, error: str) -> bool:
         """Store an undeliverable message as a failure and advance the slot past it, in one transaction.

@@ -533,6 +533,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
             raise unsupported("system column ctid of a system catalog or a sequence", position=position)
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
+        if item.source.query.kind in ("CHECK", "GENERATED AS"):  # A copy or a dump would keep this table's OID.
+            raise unsupported("tableoid in a CHECK constraint or a generated column", position=position)
         if item.source.is_partitioned:
             raise not_written_yet(name, position)
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)

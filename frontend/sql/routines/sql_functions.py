@@ -30,10 +30,12 @@ from storage.catalog.references import written_text
 _NO_RESULT = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING."
 
 
-def parsed_body(catalog: Catalog, routine: Routine) -> list[ast.Statement]:
+def parsed_body(catalog: Catalog, routine: Routine, *, is_stored: bool = False) -> list[ast.Statement]:
     """Parse the body of a routine. The positions refer to the whole body."""
     if routine.is_standard_body:
-        return stored_tree(catalog, routine.body, parse_standard_body)
+        return (
+            stored_tree(catalog, routine.body, parse_standard_body) if is_stored else parse_standard_body(routine.body)
+        )
     return [parsed.statement for parsed in parse(routine.body)]
 
 
@@ -49,7 +51,7 @@ def queries_of(routine: Routine, types: CallTypes, scope: int, *, is_stored: boo
     """Return the statements of a body. Each is passed the values of all input parameters."""
     inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
     variables, namespace = _namespace(routine.name, inputs)
-    statements = parsed_body(types.binding.catalog, routine)
+    statements = parsed_body(types.binding.catalog, routine, is_stored=is_stored)
     rows_max = 0 if types.result == oids.VOID else ALL if routine.returns_set else 1
     return [
         sites.Query(

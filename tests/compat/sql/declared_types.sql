@@ -358,3 +358,19 @@ alter table watched alter a type ident[];
 -- connection one
 do $$ begin perform * from watching; exception when check_violation or datatype_mismatch then raise notice 'refused'; end $$;
 drop view watching;
+create function uncast() returns ident[] return coalesce(null::ident[], '{a}');
+create function uncast(int) returns ident[] return coalesce(null::ident[], '{X}');
+create function doubles(float8[]) returns text language sql as 'select $1::text';
+create view uncast as select coalesce(null::ident[], '{a}'::unknown), uncast(), doubles(array[0.1, 1::float4]);
+table uncast;
+create table several (d date, ts timestamp, k int, check ('2020-01-01 12:00' not between ts and d and (array[k])[1] > 0));
+alter table several alter k type bigint;
+insert into several values ('2020-01-01', '2020-01-01 06:00', 1);
+-- diverges: a stored literal with several types cannot keep them
+alter table several alter d type timestamp;
+create table widened (k int, a varchar(5), constraint c check (position('x' in a) > 0)) partition by list (k);
+alter table widened alter a type varchar(9);
+create table widened_1 (k int, a varchar(9), constraint c check (position('x' in a) > 0));
+alter table widened attach partition widened_1 default;
+-- diverges: a CHECK constraint cannot use tableoid
+create table own_oid (a int check (tableoid <> 0));

@@ -118,9 +118,10 @@ def test_receiver_certificates_are_verified(server: Server, receiver: Receiver, 
 
 
 def test_failed_deliveries_can_be_resent(server: Server, receiver: Receiver) -> None:
-    receiver.status = 500
+    receiver.status = 599  # Its reason phrase is not UTF-8.
+    url = receiver.url.replace("127.0.0.1", "localhost")  # A client would keep the cookies of a host name.
     with server.connect() as connection:
-        connection.execute("select sys.create_webhook('strict', %s, 't', attempts => 2)", (receiver.url,))
+        connection.execute("select sys.create_webhook('strict', %s, 't', attempts => 2)", (url,))
         connection.execute("insert into t values (1)")
         wait_for(lambda: bool(connection.execute("select 1 from sys.webhook_failures").fetchall()))
         receiver.status = 200
@@ -129,7 +130,8 @@ def test_failed_deliveries_can_be_resent(server: Server, receiver: Receiver) -> 
         failures = connection.execute(
             "select webhook, attempts, error, body::json->0->'changes'->0->'after'->>'id' from sys.webhook_failures"
         )
-        assert failures.fetchall() == [("strict", 2, "500 Internal Server Error", "1")]
+        assert failures.fetchall() == [("strict", 2, "599 Erreur ?", "1")]
+        assert "cookie" not in receiver.headers[0]
         with pytest.raises(psycopg.errors.ObjectInUse):
             connection.execute("select pg_drop_replication_slot('strict')")
         assert connection.execute("select sys.resend_webhook_failures('strict')").fetchone() == (1,)

@@ -32,7 +32,8 @@ class Receiver:
                 if receiver.status == 200:
                     receiver.bodies.append(body)
                     receiver.headers.append({name.lower(): value for name, value in self.headers.items()})
-                self.send_response(receiver.status)
+                self.send_response(receiver.status, "Erreur \xe9" if receiver.status == 599 else None)
+                self.send_header("set-cookie", "secret=1")
                 self.send_header("content-length", "0")
                 self.end_headers()
 

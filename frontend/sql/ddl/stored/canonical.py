@@ -144,7 +144,7 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
         if isinstance(value, ast.NamedArgument):
             return ast.NamedArgument(value.name, cast(value.value, oid))
         has_type = isinstance(value, ast.Cast) and value.position == value.operand.position  # from `write_types`
-        if has_type or not oid:
+        if has_type or not oid or isinstance(value, ast.ArrayConstructor):  # A cast would apply to each element.
             return value
         return value if _may_truncate(types, oid) else _cast(value, oid, types)
 
@@ -314,6 +314,8 @@ def write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
     """Add a cast to each string literal that has none and whose position is in `typed`."""
 
     def with_type(child: object) -> object:
+        if isinstance(child, ast.Cast) and child.type.names[-1] == "unknown" and child.operand.position in typed:
+            child = child.operand
         if isinstance(child, ast.Constant) and child.kind == "string" and child.position in typed:
             return ast.Cast(child, _cast(child, typed[child.position], types).type, position=child.position)
         write_types(child, typed, types)

@@ -8,13 +8,14 @@ rewriting tables.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import may_call_routine
 from frontend.builtin.procs import all_operators
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.queries import bind_query
@@ -79,15 +80,30 @@ def stored(environment: DdlEnvironment, text: str) -> ast.Expression:
     return stored_expression(environment.draft.catalog, text)
 
 
-def with_typed_literals(environment: DdlEnvironment, text: str, table: Table) -> ast.Expression:
-    """Return the tree of a stored expression, with casts that keep its literals' types when those of columns change."""
+def with_typed_literals(environment: DdlEnvironment, text: str, before: Table, after: Table) -> ast.Expression:
+    """Return the tree of a stored expression, with casts on the literals that new column types would change.
+
+    Raises:
+        SqlError: 0A000 if such a literal has several types.
+    """
     tree: ast.Expression = private_tree(environment.draft.catalog, text)
-    bound = _bind(environment, tree, "USING", table=table, search_path=STORED_PATH).expression
-    typed = {each.position: each.type for each in walk(bound) if isinstance(each, logical.Constant)}
+    strings = {each.position for each in ast.nodes(tree) if isinstance(each, ast.Constant) and each.kind == "string"}
     for call in ast.nodes(tree):
         if isinstance(call, ast.FunctionCall) and call.syntax in ("extract", "normalize", "is normalized"):
-            typed.pop(call.arguments[0 if call.syntax == "extract" else -1].position, None)  # It is a keyword.
-    write_types(tree, typed, Types(environment.draft.catalog))
+            strings.discard(call.arguments[0 if call.syntax == "extract" else -1].position)  # It is a keyword.
+
+    def literals(table: Table) -> set[tuple[int, int]]:
+        found = walk(_bind(environment, tree, "USING", table=table, search_path=STORED_PATH).expression)
+        return {(one.position, one.type) for one in found if type(one) is logical.Constant and one.position in strings}
+
+    changed = old = literals(before)
+    with suppress(SqlError):  # Then all get a cast, and the caller's binding reports any error that remains.
+        changed = old ^ literals(after)
+    positions = dict(changed)
+    typed = [pair for pair in old if pair[0] in positions]
+    if len(dict(typed)) < len(typed):
+        raise unsupported("changing a type of a stored literal that is compared with values of different types")
+    write_types(tree, dict(typed), Types(environment.draft.catalog))
     return tree
 
 

@@ -243,14 +243,15 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
     def is_affected(text: str | None) -> bool:
         return text is not None and not retyped.isdisjoint(expressions.columns_of_text(environment, text, before))
 
+    def tree_of(text: str) -> ast.Expression:
+        return expressions.with_typed_literals(environment, text, before, after)
+
     def rebound(part: KeyPart) -> KeyPart:
         if part.number not in retyped and not is_affected(part.expression):
             return part
         element = ast.IndexElement(
             name=after.columns[part.number - 1].name if part.expression is None else None,
-            expression=expressions.with_typed_literals(environment, part.expression, before)
-            if part.expression
-            else None,
+            expression=None if part.expression is None else tree_of(part.expression),
             opclass=[part.operator_class] if part.operator_class else [],
             descending=part.descending,
             nulls_first=part.nulls_first,
@@ -261,7 +262,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
 
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
-        predicate = _predicate_text(environment, after, expressions.with_typed_literals(environment, predicate, before))
+        predicate = _predicate_text(environment, after, tree_of(predicate))
     structure = "" if index.operators else _structure(index.method, key)
     index = msgspec.structs.replace(index, key=key, predicate=predicate, structure=structure)
     check_exclusion(environment, index)

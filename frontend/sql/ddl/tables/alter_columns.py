@@ -346,7 +346,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
                 draft.put(rebound)
         for item in draft.catalog.attachments_of(source.oid):
             assert isinstance(item, CatalogObject)
-            nodes = [expressions.with_typed_literals(environment, text, source) for text in item.expressions]
+            nodes = [expressions.with_typed_literals(environment, text, source, after) for text in item.expressions]
             rebound_texts = [
                 expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
             ]
@@ -480,7 +480,7 @@ def _rebound_checks(environment: DdlEnvironment, before: Table, table: Table, re
     rebound = []
     for constraint in table.constraints:
         if constraint.kind == "c" and retyped.intersection(constraint.columns) and constraint.expression is not None:
-            node = expressions.with_typed_literals(environment, constraint.expression, before)
+            node = expressions.with_typed_literals(environment, constraint.expression, before, table)
             bound = expressions.bind_row_expression(environment, node, table, "CHECK", None)
             constraint = msgspec.structs.replace(constraint, expression=bound.text)
         rebound.append(constraint)
