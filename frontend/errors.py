@@ -89,3 +89,14 @@ def syntax_error(near: str, position: int | None) -> SqlError:
     """Return a 42601 error in PostgreSQL's wording. An empty `near` means the end of the input."""
     message = f'syntax error at or near "{near}"' if near else "syntax error at end of input"
     return SqlError("42601", message, position=position)
+
+
+def invalid_encoding(data: bytes, start: int) -> SqlError:
+    """Return the 22021 error for the invalid UTF-8 sequence at offset `start`.
+
+    As in PostgreSQL, the message shows at most as many bytes as the lead byte announces.
+    """
+    first = data[start]
+    announced = 2 if first & 0xE0 == 0xC0 else 3 if first & 0xF0 == 0xE0 else 4 if first & 0xF8 == 0xF0 else 1
+    shown = " ".join(f"0x{byte:02x}" for byte in data[start : start + announced])
+    return SqlError("22021", f'invalid byte sequence for encoding "UTF8": {shown}')

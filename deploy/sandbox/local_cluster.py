@@ -402,7 +402,7 @@ class LocalCluster:
                     raise ClusterError(f"{name} is not ready; {self.log_tail(name)}")
                 time.sleep(0.05)
 
-    def wait_for_remaining_nodes(self, seconds_max: float = READY_SECONDS_MAX) -> dict[str, str]:
+    def wait_for_remaining_nodes(self) -> dict[str, str]:
         """Wait until every node is ready, has exited, or has been removed from the cluster.
 
         Removed nodes that are still running are killed.
@@ -413,7 +413,7 @@ class LocalCluster:
         Raises:
             ClusterError: All nodes have exited, or a node is not ready in time.
         """
-        deadline = time.monotonic() + seconds_max
+        deadline = time.monotonic() + READY_SECONDS_MAX
         missing: dict[str, str] = {}
         while waiting := [name for name in self._names if name not in missing and not self._is_ready(name)]:
             for name in self._removed():

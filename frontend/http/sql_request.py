@@ -13,8 +13,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from frontend.errors import SqlError
-from frontend.wire.codec.messages import PROTOCOL_VERSION, STARTUP_BYTES_MAX, invalid_encoding, message
+from frontend.errors import SqlError, invalid_encoding
+from frontend.wire.codec.messages import PROTOCOL_VERSION, STARTUP_BYTES_MAX, message
 
 PARAMETERS_MAX = 65535
 """The protocol's limit on the parameters of one statement."""

@@ -24,7 +24,6 @@ import importlib.resources
 import math
 import re
 import string
-import zoneinfo
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -38,7 +37,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.types.encodings import find_encoding
 from frontend.types.integers import saturating_int
 from frontend.types.json_types import canonical_jsonb
-from frontend.types.zones import find_zone
+from frontend.types.zones import find_zone, zone_names
 from storage.encoding.ascii_case import lower_ascii
 
 SERVER_VERSION = "16.14"
@@ -397,18 +396,13 @@ def _relation_kinds(value: str, definition: Definition) -> str:
     return value
 
 
-@cache
-def _zone_names() -> dict[str, str]:
-    return {name.lower(): name for name in zoneinfo.available_timezones()}
-
-
 def _time_zone(value: str, definition: Definition) -> str:
     text = value.strip()
     lowered = text.lower()
     if lowered in ("default", "local"):
         return "UTC"
-    if lowered in _zone_names():
-        return _zone_names()[lowered]
+    if lowered in zone_names():
+        return zone_names()[lowered]
     has_rules = "," in text and text[0] in _ZONE_BEGINS  # CST7CDT,M4.1.0,M10.5.0
     if (
         (is_posix_zone(text) or has_rules) and find_zone(text.upper() if has_rules else text) is not None

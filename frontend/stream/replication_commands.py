@@ -13,11 +13,11 @@ import string
 from typing import Literal, NamedTuple, NoReturn, cast
 
 from frontend.errors import SqlError, unsupported
+from frontend.types.characters import truncate_name
 
 TokenKind = Literal["word", "name", "string", "character", "end"]
 SnapshotUse = Literal["export", "use", "nothing"]
 
-NAME_BYTES_MAX = 63
 CHARACTERS_MAX = 64 << 10
 """The longest command or list of publications. The parser cannot be preempted."""
 _TOKEN = re.compile(r"""(?P<name>(?:"[^"]*")+)|(?P<string>(?:'[^']*')+)|(?P<word>[A-Za-z0-9_$]+)|(?P<character>\S)""")
@@ -139,7 +139,7 @@ def _no_names() -> SqlError:
 def name_of(token: Token) -> str:
     """Return the identifier in `token`, truncated to 63 bytes and folded to lower case unless it is quoted."""
     name = token.value if token.kind == "name" else token.value.lower()
-    return name.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
+    return truncate_name(name)
 
 
 class _Reader:

@@ -27,9 +27,9 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.stream.cursors import format_lsn
-from frontend.stream.replication_commands import NAME_BYTES_MAX
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
+from frontend.types.characters import NAME_LENGTH_MAX
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
 from journal.log.lookup import lsn_of
 from journal.log.timelines import Timelines
@@ -493,7 +493,7 @@ def check_name(name: str) -> None:
     """Validate a slot name as PostgreSQL does. Raise SqlError 42602 if invalid, or 42622 if too long."""
     if not name:
         raise SqlError("42602", f'replication slot name "{name}" is too short')
-    if len(name.encode()) > NAME_BYTES_MAX:
+    if len(name.encode()) > NAME_LENGTH_MAX:
         raise SqlError("42622", f'replication slot name "{name}" is too long')
     if not _NAME_CHARACTERS.issuperset(name):
         raise SqlError(

@@ -19,11 +19,13 @@ from frontend.types.integers import atoi
 from frontend.types.interface import TypeBehavior, malformed_binary
 
 DIMENSIONS_MAX = 6
-_ITEMS_MAX = 134217727
+ELEMENTS_MAX = 134_217_727
+"""Maximum number of elements in an array (PostgreSQL's MaxArraySize). Exceeding it raises 54000."""
 _BOUNDS = re.compile(r"[ \t\n\v\f\r]*\[([+-]?[0-9]+)(?::([+-]?[0-9]+))?\]")
 
 
-def _other_bounds() -> SqlError:
+def unsupported_lower_bound() -> SqlError:
+    """Build the 0A000 error for an array that would not start at subscript 1."""
     return unsupported("an array whose lower bound is not 1")
 
 
@@ -65,7 +67,7 @@ def parse_array(
         if shape != [last - first + 1 for first, last in bounds]:
             raise _malformed(text, "Specified array dimensions do not match array contents.")
         if any(first != 1 for first, _ in bounds):
-            raise _other_bounds()
+            raise unsupported_lower_bound()
     items = [null() if item is None else element(item) for item in flatten(value)]
     return shape_items(items, dimensions(value))
 
@@ -358,10 +360,10 @@ def receive_array(
         if length < 0:
             raise malformed_binary("invalid array dimension")
         if lower != lower_bound:
-            raise _other_bounds()
+            raise unsupported_lower_bound()
         total *= length
-        if total > _ITEMS_MAX:
-            raise SqlError("54000", f"array size exceeds the maximum allowed ({_ITEMS_MAX})")
+        if total > ELEMENTS_MAX:
+            raise SqlError("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
         shape.append(length)
     if not count or not total:
         return []

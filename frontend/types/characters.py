@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, invalid_encoding
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
 from frontend.types import oids
@@ -34,18 +34,10 @@ def decode_utf8(data: bytes) -> str:
     try:
         text = str(data, "utf-8")
     except UnicodeDecodeError as error:
-        raise invalid_utf8(bytes(data), error.start) from None
+        raise invalid_encoding(bytes(data), error.start) from None
     if "\0" in text:
-        raise SqlError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+        raise invalid_encoding(b"\0", 0)
     return text
-
-
-def invalid_utf8(data: bytes, start: int) -> SqlError:
-    """Build PostgreSQL's 22021 error for `data[start:]`, showing as many bytes as the lead byte indicates."""
-    lead = data[start]
-    expected = 1 if lead < 0xC0 else 2 if lead < 0xE0 else 3 if lead < 0xF0 else 4 if lead < 0xF8 else 1
-    shown = " ".join(f"0x{byte:02x}" for byte in data[start : start + expected])
-    return SqlError("22021", f'invalid byte sequence for encoding "UTF8": {shown}')
 
 
 def _text_input(text: str, typmod: int, context: Context) -> str:

@@ -69,10 +69,7 @@ def quote_field(text: str) -> str:
 def record_behavior(find: Callable[[int], TypeBehavior]) -> TypeBehavior:
     """Build the `TypeBehavior` of anonymous records. `find` returns the behavior for a field's type OID."""
 
-    def refuse_input(text: str, typmod: int, context: Context) -> Any:
-        raise SqlError("0A000", "input of anonymous composite types is not implemented")
-
-    def refuse_receive(data: bytes, typmod: int, context: Context) -> Any:
+    def refuse_input(data: str | bytes, typmod: int, context: Context) -> Any:
         raise SqlError("0A000", "input of anonymous composite types is not implemented")
 
     def output(value: tuple[Any, ...], context: Context) -> str:
@@ -108,7 +105,7 @@ def record_behavior(find: Callable[[int], TypeBehavior]) -> TypeBehavior:
             for item, oid in zip(value, field_types(value), strict=True)
         )
 
-    return TypeBehavior(refuse_input, output, refuse_receive, send, sort_key=sort_key, hash_key=hash_key)
+    return TypeBehavior(refuse_input, output, refuse_input, send, sort_key=sort_key, hash_key=hash_key)
 
 
 def _apply(key: Callable[[Any], Any] | None, item: Any) -> Any:

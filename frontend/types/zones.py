@@ -116,7 +116,8 @@ _POSIX = re.compile(
 
 
 @cache
-def _names() -> dict[str, str]:
+def zone_names() -> dict[str, str]:
+    """Return the name of each known time zone, keyed by its lowercase form."""
     return {name.lower(): name for name in zoneinfo.available_timezones()}
 
 
@@ -124,7 +125,7 @@ _UTC_NAMES = {
     name.lower(): name
     for name in ("UTC", "GMT", "Etc/UTC", "UCT", "Zulu", "Etc/GMT", "Etc/UCT", "Etc/Zulu", "Greenwich", "Universal")
 }
-"""Most sessions only use these zones, which avoids `_names`, whose first call takes tens of milliseconds."""
+"""Most sessions only use these zones, which avoids `zone_names`, whose first call takes tens of milliseconds."""
 
 
 @text_cache(4096)
@@ -134,7 +135,7 @@ def find_zone(name: str) -> Zone | None:
     canonical = _UTC_NAMES.get(lowered)
     if canonical is not None:
         return FixedZone(canonical, 0, "GMT" if "gmt" in lowered or lowered == "greenwich" else "UTC")
-    canonical_name = _names().get(lowered)
+    canonical_name = zone_names().get(lowered)
     if canonical_name is not None:
         return Zone(canonical_name, zoneinfo.ZoneInfo(canonical_name))
     return _posix_zone(name)

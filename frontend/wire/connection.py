@@ -31,7 +31,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final, cast
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, invalid_encoding
 from frontend.evaluation.strong_reads import SHARED_SECONDS, LocalReads, StrongReads
 from frontend.types.encodings import Recoder, recoder_for
 from frontend.wire.cancellation import CancelRegistry
@@ -575,7 +575,7 @@ class PostgresConnection(asyncio.Protocol):
                         try:
                             sql = data[start:terminator].decode()
                         except UnicodeDecodeError as error:
-                            raise messages.invalid_encoding(data[start:terminator], error.start) from None
+                            raise invalid_encoding(data[start:terminator], error.start) from None
                         session.query(sql)
                         if not self._blocked and not self._mode:
                             output.append(_READY[session.transaction_status])

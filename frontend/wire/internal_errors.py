@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from frontend.errors import SqlError
-from frontend.wire.codec import messages
+from frontend.errors import SqlError, invalid_encoding
 from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)
@@ -21,7 +20,7 @@ def as_sql_error(error: Exception, process_id: int) -> SqlError:
             raise error  # reaches the event loop's exception handler, which stops the node
         return SqlError(error.sqlstate, str(error))
     if isinstance(error, UnicodeDecodeError):  # from a parameter value; names and SQL text are validated when parsed
-        return messages.invalid_encoding(error.object, error.start)
+        return invalid_encoding(error.object, error.start)
     if isinstance(error, MemoryError):
         return SqlError("53200", "out of memory")
     if isinstance(error, RecursionError):

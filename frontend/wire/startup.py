@@ -25,6 +25,7 @@ from struct import Struct
 from typing import Protocol, cast
 
 from frontend.errors import SqlError
+from frontend.types.characters import truncate_name
 from frontend.wire.auth import scram
 from frontend.wire.auth.admission import Authenticator, note_refusal
 from frontend.wire.auth.hba import SECRET_METHODS, AccessRule, Caller
@@ -39,8 +40,6 @@ from journal.system import user_of
 
 logger = logging.getLogger(__name__)
 
-NAME_BYTES_MAX = 63
-"""Longer user and database names are truncated, as PostgreSQL truncates identifiers."""
 
 CLUSTER_ID_OPTIONS = ("amzn-cluster-id", "amzn_cluster_id")
 """The startup parameter with which DSQL's clients may name their cluster. In `options`, hyphens become underscores."""
@@ -359,10 +358,10 @@ class StartupHandler(asyncio.Protocol):
         extensions = [name for name in parameters if name.startswith("_pq_.")]
         if minor > 0 or extensions:
             self._write(messages.negotiate_protocol_version(extensions))
-        user = _truncate_name(parameters.pop("user", ""))
+        user = truncate_name(parameters.pop("user", ""))
         if not user:
             raise SqlError("28000", "no PostgreSQL user name specified in startup packet", severity="FATAL")
-        database = _truncate_name(parameters.pop("database", "")) or user
+        database = truncate_name(parameters.pop("database", "")) or user
         replication = _replication(parameters.pop("replication", ""))
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
@@ -528,10 +527,6 @@ class RelayedStartup(StartupHandler):
 
     def _find_peer(self) -> tuple[str | None, int]:
         return self._peer
-
-
-def _truncate_name(name: str) -> str:
-    return name.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
 
 
 def _replication(value: str) -> str:

@@ -35,7 +35,7 @@ def apply(context: SessionContext, startup: Startup) -> None:
     for layer in (global_defaults.default_settings, database.settings, role.settings, role.settings_in(database.oid)):
         for name, value in layer.items():
             try:
-                _begin_with(context, role, name, value)
+                _begin_with(context, name, value)
             except SqlError as error:
                 # PostgreSQL also accepts the connection; otherwise a bad setting would lock the role out permanently.
                 error.severity = "WARNING"
@@ -48,7 +48,7 @@ def apply(context: SessionContext, startup: Startup) -> None:
                 read_only.require_harmless(name, value, is_rollback_only=imposed == "rollback")
             if name.lower() != READ_ONLY_SESSION:  # any role may restrict its own session
                 require_settable(context.principal, name)
-            _begin_with(context, role, name, value)
+            _begin_with(context, name, value)
         if (mode := settings.get(READ_ONLY_SESSION)) != "off":
             if startup.replication:
                 raise read_only.refused("start a WAL sender")
@@ -65,7 +65,7 @@ def apply(context: SessionContext, startup: Startup) -> None:
     context.identity_changed()
 
 
-def _begin_with(context: SessionContext, role: Role, name: str, value: str) -> None:
+def _begin_with(context: SessionContext, name: str, value: str) -> None:
     if context.services.options.profile.is_strict:
         check_parameter(name)
     if name.lower() == "role":

@@ -123,7 +123,7 @@ def bind_any_call(
         shown = call_signature(binding, node.names, given, argument_names)
         hint = "To call a procedure, use CALL."
         raise SqlError("42809", f"{shown} is a procedure", hint=hint, position=position)
-    _check_decoration(node, proc, name)
+    _check_decoration(node, proc)
     if proc.kind == "a" and node.within_group:
         from frontend.sql.binder.aggregates import bind_ordered_set
 
@@ -292,7 +292,7 @@ def call_resolved(
     return call(binding, candidate.proc, result, converted, position=position)
 
 
-def _check_decoration(node: ast.FunctionCall, proc: Proc, name: str) -> None:
+def _check_decoration(node: ast.FunctionCall, proc: Proc) -> None:
     """Raise an error if the call's clauses (DISTINCT, FILTER, OVER, …) do not suit the function's kind."""
     position = node.position
     shown = ".".join(node.names[-1:]) if node.syntax or len(node.names) == 1 else ".".join(node.names)

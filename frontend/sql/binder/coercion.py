@@ -49,7 +49,7 @@ def cast_path(binding: StatementBinding, source: int, target: int, context: Coer
     if is_user_type(source) or is_user_type(target):
         plain_source, plain_target = types.plain(source), types.plain(target)
         if (source, target) != (plain_source, plain_target):
-            return _through_domains(binding, source, target, context)
+            return _through_domains(binding, source, target)
         kind = types.range_type(source)
         if kind is not None and kind.multirange == target:
             return CastPath(source, target, "function", "e", "multirange(anyrange)") if context == "e" else None
@@ -66,7 +66,7 @@ def cast_path(binding: StatementBinding, source: int, target: int, context: Coer
     return None
 
 
-def _through_domains(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> CastPath | None:
+def _through_domains(binding: StatementBinding, source: int, target: int) -> CastPath | None:
     """Return the cast between a domain and its base type, or between arrays of them.
 
     Return None if the conversion involves anything more, and therefore takes several steps.

@@ -96,6 +96,14 @@ class Body:
             columns.append(column)
         return tuple(columns)
 
+    def project(self, plan: logical.Plan) -> logical.Plan:
+        """Wrap the plan in a Project that computes the targets."""
+        return logical.Project(
+            columns=self.output_columns(),
+            input=plan,
+            expressions=tuple([target.expression for target in self.targets]),
+        )
+
 
 @dataclass(slots=True)
 class SortItem:
@@ -295,7 +303,7 @@ class SelectBody(Body):
         plan = add_sets(plan, rewrite(tuple(query.set_returning), computed))
         for target in self.targets:
             target.expression = rewrite(target.expression, computed)
-        return self._project(self._limited(plan))
+        return self.project(self._limited(plan))
 
     def _grouped(self, plan: logical.Plan) -> logical.Plan:
         query = self.query
@@ -330,13 +338,6 @@ class SelectBody(Body):
             plan = logical.Filter(columns=plan.columns, input=plan, condition=having)
         return plan
 
-    def _project(self, plan: logical.Plan) -> logical.Plan:
-        return logical.Project(
-            columns=self.output_columns(),
-            input=plan,
-            expressions=tuple([target.expression for target in self.targets]),
-        )
-
     def _limited(self, plan: logical.Plan) -> logical.Plan:
         if self.locks:
             plan = logical.LockRows(columns=plan.columns, input=plan, targets=self.locks)
@@ -346,8 +347,8 @@ class SelectBody(Body):
         """Compute the select list after LIMIT, unless volatile calls must run for the rows OFFSET skips."""
         is_plain_offset = self.offset is not None and not (self.locks or self.node.with_ties)
         if is_plain_offset and is_volatile(tuple([target.expression for target in self.targets])):
-            return self._limited(self._project(plan))
-        return self._project(self._limited(plan))
+            return self._limited(self.project(plan))
+        return self.project(self._limited(plan))
 
     def _ordered(self, plan: logical.Plan) -> logical.Plan:
         if not self.order_by:
@@ -363,7 +364,7 @@ class SelectBody(Body):
 
     def _ordered_distinct(self, plan: logical.Plan) -> logical.Plan:
         if not self.node.distinct:
-            plan = self._project(plan)
+            plan = self.project(plan)
             for target in self.targets:
                 require_determinate(self.query.binding, combine(self.query.binding, [target.expression]))
             outputs = tuple([reference(column) for column in plan.columns])
@@ -551,14 +552,12 @@ def bind_output_order(query: Query, node: ast.Select, targets: Sequence[Target])
             query.namespace = [NamespaceItem("*VALUES*", columns, None)]
             place, value = find_target(query, targets, item.expression, "ORDER BY")
         else:
-            place, value = _find_output(query, node, targets, item)
+            place, value = _find_output(query, targets, item)
         keys.append(make_sort_key(query, value, item))
     return keys
 
 
-def _find_output(
-    query: Query, node: ast.Select, targets: Sequence[Target], item: ast.SortItem
-) -> tuple[int | None, logical.Expression]:
+def _find_output(query: Query, targets: Sequence[Target], item: ast.SortItem) -> tuple[int | None, logical.Expression]:
     refusal = SqlError(
         "0A000",
         "invalid UNION/INTERSECT/EXCEPT ORDER BY clause",
@@ -684,8 +683,4 @@ def projected(body: Body) -> logical.Plan:
         for target, column in zip(body.targets, plan.columns, strict=True)
     ):
         return plan
-    return logical.Project(
-        columns=body.output_columns(),
-        input=plan,
-        expressions=tuple([target.expression for target in body.targets]),
-    )
+    return body.project(plan)

@@ -482,7 +482,7 @@ class _WriterSource:
             pack = self.module.bind(_ROW_ID.pack, "pack")
             return f"{pack}({self.storage}, 0, {row_id})"
         values = [f"{row}[{number - 1}]" for number in self.table.row_key]
-        packer = key_ranges.integer_packer(self.storage, columns[0]) if len(columns) == 1 else None
+        packer = key_ranges.integer_packer(columns[0]) if len(columns) == 1 else None
         if packer is not None:
             return f"{self.module.bind(packer[0], 'pack')}({self.storage}, 0, {values[0]} + {packer[1]})"
         maker = self.module.bind(key_ranges.key_maker(prefix(self.storage, 0), columns), "make_key")

@@ -489,7 +489,7 @@ def _getter(path: AccessPath) -> str:
 
 def _row_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
     function, module = reader.function, reader.module
-    packer = key_ranges.integer_packer(reader.table.storage, path.key[0]) if len(path.key) == 1 else None
+    packer = key_ranges.integer_packer(path.key[0]) if len(path.key) == 1 else None
     if packer is not None:
         pack, bias = packer
         key = f"{module.bind(pack, 'pack')}({reader.table.storage}, 0, {names[0]} + {bias})"

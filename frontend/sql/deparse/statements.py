@@ -340,9 +340,9 @@ def deparse_expression(node: Expression, *, pretty: bool = False) -> str:
     return Deparser(pretty=pretty).expression(node)
 
 
-def deparse_query(query: Select, *, pretty: bool = False) -> str:
+def deparse_query(query: Select) -> str:
     """Format a query on one line, without a semicolon."""
-    return Deparser(pretty=pretty).query(query)
+    return Deparser().query(query)
 
 
 def deparse_row_statement(statement: ast.Statement, *, pretty: bool = False) -> str:

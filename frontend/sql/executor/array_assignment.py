@@ -12,11 +12,9 @@ from typing import Any
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import check_value_size
 from frontend.sql.executor.values import OMITTED
+from frontend.types.arrays import ELEMENTS_MAX, unsupported_lower_bound
 
 Subscripts = tuple[Any, ...]
-
-ELEMENTS_MAX = 134_217_727
-"""Maximum number of elements in an array (PostgreSQL's MaxArraySize). Exceeding it raises 54000."""
 
 
 def assign_element(array: Any, subscripts: Subscripts, value: Any) -> Any:
@@ -60,7 +58,7 @@ def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
         low, high = subscripts[0]
         values = _taken(source, low, high)
         if values and low != 1:
-            raise _lower_bound()
+            raise unsupported_lower_bound()
         return values
     _require_dimensions(array, subscripts)
     if len(subscripts) > 1:
@@ -91,14 +89,10 @@ def _require_dimensions(array: Any, subscripts: Subscripts) -> None:
         raise SqlError("2202E", "wrong number of array subscripts")
 
 
-def _lower_bound() -> SqlError:
-    return unsupported("an array whose lower bound is not 1")
-
-
 def _single(subscripts: Subscripts, value: Any) -> Any:
     """Return a new array with one element and one dimension per subscript."""
     if any(subscript != 1 for subscript in subscripts):
-        raise _lower_bound()
+        raise unsupported_lower_bound()
     for _ in subscripts:
         value = [value]
     return value
@@ -107,7 +101,7 @@ def _single(subscripts: Subscripts, value: Any) -> Any:
 def _extend(result: list[Any], place: int) -> None:
     """Pad `result` with NULLs so that it has the index `place`."""
     if place < 0:
-        raise _lower_bound()
+        raise unsupported_lower_bound()
     if place >= ELEMENTS_MAX:
         raise SqlError("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
     check_value_size(8 * (place + 1 - len(result)))

@@ -33,7 +33,7 @@ UNBOUNDED = object()
 """Sentinel for the upper bound of a range that turns out at run time to have none."""
 
 
-def integer_packer(storage_id: int, column: KeyColumn) -> tuple[Callable[..., bytes], int] | None:
+def integer_packer(column: KeyColumn) -> tuple[Callable[..., bytes], int] | None:
     """Return (pack, bias) such that `pack(storage, 0, value + bias)` is the row key for `value`.
 
     Return None unless the primary key column is an ascending, non-nullable int4 or int8.

@@ -11,14 +11,14 @@ All sorts are stable: rows with equal keys keep their input order.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cmp_to_key
 from heapq import merge
 from itertools import chain, islice
 from operator import itemgetter, length_hint
 from typing import Any
 
-from frontend.sql.executor.spilling import rows_per_chunk
+from frontend.sql.executor.spilling import Yields, rows_per_chunk
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.temporary_files import Place, TemporaryFile, TemporaryFiles
 
@@ -33,8 +33,6 @@ _NESTED = tuple, list
 
 RUNS_MAX = 64
 """Number of runs at one merge level that are merged into one longer run."""
-
-Yields = Generator[list[Any], None, Any]
 
 
 class SortOrder:

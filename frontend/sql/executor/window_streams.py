@@ -7,13 +7,13 @@ use must fit in memory, but the rest of each row can spill to disk.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from frontend.sql.executor.sorting import SortOrder, sort_all
-from frontend.sql.executor.spilling import spill_rows
+from frontend.sql.executor.spilling import Yields, spill_rows
 from frontend.sql.executor.state import check_memory_limit, size_of
 
 if TYPE_CHECKING:
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 EMPTY: list[Any] = []
 ROWS_PER_YIELD = 512
-Yields = Generator[list[Any], None, Any]
 
 _SECOND = itemgetter(1)
 _COUNTING = ("row_number", "rank", "dense_rank")

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from operator import itemgetter
@@ -24,6 +24,7 @@ from frontend.builtin.registry import WindowFunction, WindowPartition
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.executor.sorting import SortOrder, sort_rows
+from frontend.sql.executor.spilling import Yields
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.window_offsets import check_offset
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
@@ -32,7 +33,6 @@ from storage.optimizations import ENABLED
 
 EMPTY: list[Any] = []
 ROWS_PER_YIELD = 512
-Yields = Generator[list[Any], None, Any]
 
 
 _ORDER = itemgetter(1)

@@ -10,13 +10,13 @@ from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.logical import COMMUTED
 from frontend.sql.plan.walk import references
 from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_oid
 from storage.catalog.catalog import Catalog
 
-_COMMUTED = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 _NO_COLUMNS: frozenset[int] = frozenset()
 _DEPTH_MAX = 40
 """Computed columns are expanded to their expressions up to this depth, and printed by name beyond it."""
@@ -75,10 +75,10 @@ class ExpressionFormatter:
 
     def index_condition(self, expression: logical.Expression, own: frozenset[int]) -> str:
         """Format an index condition, commuted if necessary so that the indexed column comes first."""
-        if isinstance(expression, logical.Call) and expression.operator in _COMMUTED and len(expression.arguments) == 2:
+        if isinstance(expression, logical.Call) and expression.operator in COMMUTED and len(expression.arguments) == 2:
             left, right = expression.arguments
             if references(right) & own and not references(left) & own:
-                other = _COMMUTED[expression.operator]
+                other = COMMUTED[expression.operator]
                 return f"({self.condition(right, own)} {other} {self.condition(left, own)})"
         return self.condition(expression, own)
 

@@ -378,15 +378,15 @@ class FunctionParser(TypeParser):
                 arguments.append(self.expression())
             self.expect(")")
             return self.special_call("overlay", arguments, position, "overlay")
-        return self.rest_of_plain_call("overlay", first, position)
+        return self.rest_of_plain_call(["overlay"], first, position)
 
-    def rest_of_plain_call(self, function: str, first: Expression, position: int) -> Expression:
+    def rest_of_plain_call(self, function: list[str], first: Expression, position: int) -> Expression:
         """Parse the remaining arguments of a special-syntax function that is called with ordinary syntax."""
         arguments = [first]
         while self.accept(","):
             arguments.append(self.argument())
         self.expect(")")
-        return FunctionCall([function], arguments, position=position)
+        return FunctionCall(function, arguments, position=position)
 
     def substring(self, position: int) -> Expression:
         self.expect("substring", "(")
@@ -416,7 +416,7 @@ class FunctionParser(TypeParser):
                 arguments = [first, Constant("integer", "1"), ast.Cast(length, integer)]
             form = "substring"
         else:
-            return self.rest_of_plain_call("substring", first, position)
+            return self.rest_of_plain_call(["substring"], first, position)
         self.expect(")")
         return self.special_call("substring", arguments, position, form)
 

@@ -35,11 +35,7 @@ class JsonParser(FunctionParser):
         if kind == "json_object" and self.type not in (")", "returning"):
             key = self.argument()
             if self.type in (",", ")"):
-                arguments = [key]
-                while self.accept(","):
-                    arguments.append(self.argument())
-                self.expect(")")
-                return FunctionCall(["pg_catalog", kind], arguments, position=position)
+                return self.rest_of_plain_call(["pg_catalog", kind], key, position)
             result = ast.JsonConstructor(kind, self.json_members(key), position=position)
         else:
             result = ast.JsonConstructor(kind, position=position)

@@ -143,10 +143,10 @@ class Tokens:
         self.ends.append(end)
 
 
-def error_at(message: str, near: str, start: int, *, sqlstate: str = "42601", hint: str | None = None) -> SqlError:
+def error_at(message: str, near: str, start: int) -> SqlError:
     """Build a lexer error in PostgreSQL's format, `message at or near "near"`. `start` is 0-based."""
     where = f'at or near "{near}"' if near else "at end of input"
-    return SqlError(sqlstate, f"{message} {where}", position=start + 1, hint=hint)
+    return SqlError("42601", f"{message} {where}", position=start + 1)
 
 
 def truncate(name: str) -> str:

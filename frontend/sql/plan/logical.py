@@ -41,6 +41,9 @@ XMAX = -4
 CMAX = -5
 TABLEOID = -6
 
+COMMUTED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+"""Maps a B-tree operator to the one that gives the same result with the operands swapped."""
+
 
 # ── expressions ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -27,6 +27,7 @@ from frontend.sql.executor.key_types import is_key_compatible, part_column, row_
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable
+from frontend.sql.plan.logical import COMMUTED
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjunction, conjuncts
@@ -56,7 +57,6 @@ ROW_COST = 0.5
 ENTRY_COST = 3.0
 SEEK_COST = 4.0
 
-_FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INTEGER_WIDTHS = {oids.INT2: 2, oids.INT4: 4, oids.INT8: 8}
 _STRINGS = frozenset([oids.TEXT, oids.VARCHAR])
 
@@ -356,7 +356,7 @@ def _match_row(condition: logical.RowComparison, key: logical.Expression, own: f
     """
     operator, columns, values = condition.operator[0] + "=", condition.left, condition.right
     if stripped(values[0]) == key:
-        operator, columns, values = _FLIPPED[operator], values, columns
+        operator, columns, values = COMMUTED[operator], values, columns
     if stripped(columns[0]) != key or not _independent(values[0], own) or not hashable(key.type):
         return None
     following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()
@@ -391,12 +391,12 @@ def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset
             return _Match("pattern", right, condition, exact=False, convert=OF_PATTERNS[operator])
     if operator == "<>" and key.type == oids.BOOL and left == key and _independent(right, own):
         return _Match("=", logical.Not(type=oids.BOOL, operand=right), condition)
-    if operator not in _FLIPPED:
+    if operator not in COMMUTED:
         return None
     if stripped(left) == key and _independent(right, own):
         value = right
     elif stripped(right) == key and _independent(left, own):
-        value, operator = left, _FLIPPED[operator]
+        value, operator = left, COMMUTED[operator]
     else:
         return None
     return _typed(_Match(operator, value, condition), key, value.type) if hashable(key.type) else None
@@ -463,7 +463,7 @@ def _is_implied(
         if getattr(part.comparison, "operator", "") not in ("=", "<>"):
             return False  # other operators may distinguish equal values
         operand, direction = part.operand, "="
-    elif isinstance(part, logical.Call) and part.operator in (*_FLIPPED, "<>") and len(part.arguments) == 2:
+    elif isinstance(part, logical.Call) and part.operator in (*COMMUTED, "<>") and len(part.arguments) == 2:
         operand, direction = part.arguments[0], "=" if part.operator == "<>" else part.operator[0]
     else:
         return False
@@ -533,7 +533,7 @@ def _either(
     return Candidate(path, cost + rows * ROW_COST, ())
 
 
-_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%", "@@": "@@", "@@@": "@@@"}
+_GIN_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%", "@@": "@@", "@@@": "@@@"}
 
 
 def _search(
@@ -559,7 +559,7 @@ def _search(
             left, right = condition.arguments
             operator = condition.operator
             if stripped(left) != expression:
-                left, right, operator = right, left, _COMMUTED.get(operator, "")
+                left, right, operator = right, left, _GIN_COMMUTED.get(operator, "")
             if operator == "=" and not is_key_compatible(expression.type, right.type):
                 continue
             if operator in known and stripped(left) == expression and _independent(right, own):
@@ -782,7 +782,7 @@ def virtual_path(scan: logical.VirtualScan, conditions: Sequence[logical.Express
         key = logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
         for condition in conditions:
             match = _match(condition, key, own)
-            if match is None or match.convert is not None or match.kind not in (*_FLIPPED, "in", "any"):
+            if match is None or match.convert is not None or match.kind not in (*COMMUTED, "in", "any"):
                 continue
             if not _has_order(match, None):
                 continue
@@ -817,7 +817,6 @@ def varying_keys(
 
 
 def ordered_path(
-    scan: logical.Scan,
     shape: KeyShape,
     keys: Sequence[logical.SortKey],
     candidate: Candidate | None,

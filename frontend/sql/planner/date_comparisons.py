@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from frontend.builtin import procs
 from frontend.sql.plan import logical
+from frontend.sql.plan.logical import COMMUTED
 from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from frontend.types.datetime import (
@@ -19,7 +20,6 @@ from frontend.types.datetime import (
 from frontend.types.zones import MICROSECONDS_PER_DAY
 from storage.optimizations import ENABLED
 
-_FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _WITHIN_A_DAY = {"<": "<=", "<=": "<=", ">": ">", ">=": ">"}
 """Maps `date op timestamp` to the operator to use with the timestamp's day, if the timestamp is not midnight."""
 
@@ -31,14 +31,14 @@ def as_date_comparison(expression: logical.Expression) -> logical.Expression:
     """
     if (
         not isinstance(expression, logical.Call)
-        or expression.operator not in _FLIPPED
+        or expression.operator not in COMMUTED
         or len(expression.arguments) != 2
     ):
         return expression
     operator = expression.operator
     date, timestamp = expression.arguments
     if date.type == oids.TIMESTAMP:
-        date, timestamp, operator = timestamp, date, _FLIPPED[operator]
+        date, timestamp, operator = timestamp, date, COMMUTED[operator]
     if date.type != oids.DATE or timestamp.type != oids.TIMESTAMP or not ENABLED.date_comparisons:
         return expression
     if not isinstance(timestamp, logical.Constant) or timestamp.value is None:

@@ -686,7 +686,7 @@ class Planner(JoinPlanner):
             if not implies_index_predicate(shape, conditions, produced_columns(scan), self):
                 continue
             candidate = found.get(id(shape.index))
-            path = ordered_path(scan, shape, keys, candidate)
+            path = ordered_path(shape, keys, candidate)
             if path is None:
                 continue
             if candidate is None:

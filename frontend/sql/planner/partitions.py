@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from frontend.sql.executor.values import flattened
 from frontend.sql.partition_bounds import Restriction, bounds_of
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.logical import COMMUTED
 from frontend.sql.plan.nodes import replace
 from frontend.sql.planner.access_paths import filtered, has_subquery, stripped
 from frontend.sql.planner.leakproof import is_leakproof
@@ -27,7 +28,6 @@ from storage.catalog.partitions import column_numbers, row_layout
 from storage.catalog.type_oids import form_of
 from storage.optimizations import ENABLED
 
-_COMMUTED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _FAMILIES = {oids.INT2: oids.INT8, oids.INT4: oids.INT8, oids.VARCHAR: oids.TEXT}
 """Types whose values compare like those of another type."""
 _WIDENED = {(oids.DATE, oids.TIMESTAMP), (oids.DATE, oids.TIMESTAMPTZ), (oids.TIMESTAMP, oids.TIMESTAMPTZ)}
@@ -141,8 +141,8 @@ class _Pruning:
 
     def _test_of(self, condition: logical.Expression) -> _Test | None:
         match condition:
-            case logical.Call(operator=operator, arguments=(left, right)) if operator in _COMMUTED:
-                test = self._compared(left, operator, [right]) or self._compared(right, _COMMUTED[operator], [left])
+            case logical.Call(operator=operator, arguments=(left, right)) if operator in COMMUTED:
+                test = self._compared(left, operator, [right]) or self._compared(right, COMMUTED[operator], [left])
                 return test and test._replace(collator=condition.collator)
             case logical.InList(negated=False) if _is_equality(condition.comparison):
                 return self._compared(condition.operand, "=", condition.items)

@@ -96,7 +96,6 @@ class VirtualRelation(Struct, eq=False):
     """
 
     schema: str
-    schema_oid: int
     name: str
     oid: int
     row_type: int
@@ -456,12 +455,10 @@ def _relations() -> dict[tuple[str, str], VirtualRelation]:
         for name, fact in described.items():
             columns = tuple([(column.name, column.type, column.typmod) for column in fact.columns])
             not_null = tuple([column.not_null for column in fact.columns])
-            found[schema, name] = VirtualRelation(
-                schema, SYSTEM_SCHEMAS[schema], name, fact.oid, fact.row_type, columns, not_null
-            )
+            found[schema, name] = VirtualRelation(schema, name, fact.oid, fact.row_type, columns, not_null)
     for oid, (name, described_columns) in enumerate(_SYS_COLUMNS.items(), FIRST_SYS_RELATION_OID):
         columns = tuple([(column, type_oid, -1) for column, type_oid in described_columns])
-        found["sys", name] = VirtualRelation("sys", SYS_SCHEMA_OID, name, oid, 0, columns, (False,) * len(columns))
+        found["sys", name] = VirtualRelation("sys", name, oid, 0, columns, (False,) * len(columns))
     return found
 
 
@@ -494,7 +491,7 @@ def sequence_relation(schema: str, sequence: SequenceRecord) -> VirtualRelation:
         yield (last, 0, is_called)
 
     columns = (("last_value", 20, -1), ("log_cnt", 20, -1), ("is_called", 16, -1))
-    return VirtualRelation(schema, sequence.schema, sequence.name, sequence.oid, 0, columns, (True,) * 3, _rows=rows)
+    return VirtualRelation(schema, sequence.name, sequence.oid, 0, columns, (True,) * 3, _rows=rows)
 
 
 def all_relations() -> Iterable[VirtualRelation]:

@@ -23,6 +23,7 @@ from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
+from frontend.types import oids
 from frontend.types.casts import is_binary_coercible, is_preferred
 from frontend.types.registry import LIKE_BUILT_IN, is_known_type
 from storage.catalog.catalog import Catalog
@@ -70,7 +71,6 @@ EXTENSION_OID = 3079
 HEAP = 2
 ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000} | VECTOR_METHODS
 """The OID of each access method in pg_am."""
-FIRST_USER_OID = 16384
 OPERATOR_CLASS_OID = 2616
 OPERATOR_FAMILY_OID = 2753
 TRIGRAM_CLASSES = {"gin_trgm_ops": ("gin", 15883), "gist_trgm_ops": ("gist", 14900)}
@@ -153,7 +153,7 @@ _RELPAGES = 9
 
 def _with_statistics(row: Row, context: Context) -> Row:
     """Return a pg_class row with the row count of the last ANALYZE and the table's page count filled in."""
-    if row[0] < FIRST_USER_OID or row[16] not in "rm":
+    if row[0] < oids.FIRST_USER_OID or row[16] not in "rm":
         return row
     table = context.catalog.objects.get(row[0])
     if not isinstance(table, Table):

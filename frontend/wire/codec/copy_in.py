@@ -24,10 +24,10 @@ from collections.abc import Collection, Sequence
 from enum import Enum
 from typing import Any, Final, Protocol, TypeVar, overload
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, invalid_encoding
 from frontend.wire.codec.copy_binary import BinaryDecoder
 from frontend.wire.codec.copy_options import LINE_BYTES_MAX, CopyOptions, bad_data, extra_data, missing_column
-from frontend.wire.codec.messages import decode_text, invalid_encoding
+from frontend.wire.codec.messages import decode_text
 
 CONTEXT_CHARACTERS_MAX = 100
 """Length to which PostgreSQL truncates the data that it quotes in CONTEXT."""

@@ -20,7 +20,7 @@ from struct import Struct
 from struct import error as StructError
 from typing import Literal, NamedTuple, NoReturn
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, invalid_encoding
 
 PROTOCOL_VERSION = 196608
 CANCEL_REQUEST = 80877102
@@ -50,17 +50,6 @@ def admin_shutdown() -> SqlError:
 def protocol_violation(message: str, *, severity: str = "ERROR") -> SqlError:
     """Return a protocol violation error (08P01)."""
     return SqlError("08P01", message, severity=severity)
-
-
-def invalid_encoding(data: bytes, start: int) -> SqlError:
-    """Return the 22021 error for the invalid UTF-8 sequence at offset `start`.
-
-    As in PostgreSQL, the message shows at most as many bytes as the lead byte announces.
-    """
-    first = data[start]
-    announced = 2 if first & 0xE0 == 0xC0 else 3 if first & 0xF0 == 0xE0 else 4 if first & 0xF8 == 0xF0 else 1
-    shown = " ".join(f"0x{byte:02x}" for byte in data[start : start + announced])
-    return SqlError("22021", f'invalid byte sequence for encoding "UTF8": {shown}')
 
 
 def decode_text(data: bytes) -> str:

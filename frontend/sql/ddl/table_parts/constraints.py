@@ -31,7 +31,6 @@ from storage.catalog.objects import (
     Index,
     IndexMethod,
     MaterializedView,
-    Schema,
     Table,
     is_temporary,
 )
@@ -313,8 +312,7 @@ def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, 
 def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     reference = node.references
     assert reference is not None
-    schema = environment.draft.catalog.objects[table.schema]
-    assert isinstance(schema, Schema)
+    schema = names.schema_of(environment, table)
     # PostgreSQL looks the table up by name again, which requires USAGE on its schema.
     environment.context.principal.require_schema(schema, "U")
     found = names.require_relation(environment, reference.relation)

@@ -274,10 +274,9 @@ def choose_index_name(
     elements: Sequence[ast.IndexElement],
     including: Sequence[ast.IndexElement],
     label: str,
-    reserved: Collection[str] = (),
 ) -> str:
     """Generate an index name as PostgreSQL's ChooseIndexName does: t_pkey, t_a_b_key, t_a_lower_idx."""
-    is_taken = names.relation_is_taken(environment, table.schema, reserved)
+    is_taken = names.relation_is_taken(environment, table.schema)
     if label == "pkey":
         return names.choose_name(table.name, None, label, is_taken)
     columns: list[str] = []

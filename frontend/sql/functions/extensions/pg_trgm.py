@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Iterable
 from functools import cache
 
@@ -40,13 +41,7 @@ def _shown(packed: bytes) -> str:
 @cache
 def _checksum_table() -> list[int]:
     """Return the standard CRC-32 lookup table."""
-    return [_table_entry(octet) for octet in range(256)]
-
-
-def _table_entry(octet: int) -> int:
-    for _ in range(8):
-        octet = octet >> 1 ^ (0xEDB88320 if octet & 1 else 0)
-    return octet
+    return [zlib.crc32(bytes([octet]), 0xFFFFFFFF) ^ 0xFFFFFFFF for octet in range(256)]
 
 
 def _checksum(data: bytes) -> int:

@@ -174,7 +174,7 @@ def parse_grant(parser: Parser) -> ast.Statement:
     if not privileges or privileges[0].name is None:
         raise parser.error()
     parser.expect("to")
-    role_grant = ast.GrantRole(True, _parse_role_privileges(parser, privileges), parse_roles(parser), position=position)
+    role_grant = ast.GrantRole(True, _parse_role_privileges(privileges), parse_roles(parser), position=position)
     if parser.accept("with"):
         role_grant.options = parser.list_of(_parse_role_grant_option, parser)
     role_grant.granted_by = _parse_granted_by(parser)
@@ -213,9 +213,7 @@ def parse_revoke(parser: Parser) -> ast.Statement:
     if not privileges or privileges[0].name is None:
         raise parser.error()
     parser.expect("from")
-    role_grant = ast.GrantRole(
-        False, _parse_role_privileges(parser, privileges), parse_roles(parser), position=position
-    )
+    role_grant = ast.GrantRole(False, _parse_role_privileges(privileges), parse_roles(parser), position=position)
     if option_for is not None:
         role_grant.options.append(ast.Option(option_for, "false", position=position))
     role_grant.granted_by = _parse_granted_by(parser)
@@ -243,7 +241,7 @@ def _parse_privilege(parser: Parser) -> ast.Privilege:
     return ast.Privilege(name, columns, position=position)
 
 
-def _parse_role_privileges(parser: Parser, privileges: list[ast.Privilege]) -> list[str]:
+def _parse_role_privileges(privileges: list[ast.Privilege]) -> list[str]:
     """Return the role names of `GRANT role TO ...`, which were parsed as a privilege list.
 
     Raise 0LP01 if one of them has a column list.
