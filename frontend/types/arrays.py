@@ -286,15 +286,14 @@ def any_array_behavior(behavior_of: Callable[[int], TypeBehavior]) -> TypeBehavi
     def refuse(*_: Any) -> Any:
         raise SqlError("0A000", "cannot accept a value of type anyarray")
 
-    def array(value: AnyArray) -> TypeBehavior:
-        return array_behavior(value.element, ",", behavior_of(value.element))
+    # The elements are converted first, because those that are arrays must not be taken for a second dimension.
+    def output(value: AnyArray, context: Context) -> str:
+        return format_array([behavior_of(value.element).output(item, context) for item in value], ",", str)
 
-    return TypeBehavior(
-        refuse,
-        lambda value, context: array(value).output(value, context),
-        refuse,
-        lambda value, context: array(value).send(value, context),
-    )
+    def send(value: AnyArray, context: Context) -> bytes:
+        return send_array([behavior_of(value.element).send(item, context) for item in value], value.element, bytes)
+
+    return TypeBehavior(refuse, output, refuse, send)
 
 
 def array_key(element_key: Callable[[Any], Any] | None) -> Callable[[list[Any]], Any]:

@@ -183,6 +183,8 @@ def _with_definitions(
     shape: Shape = []
     for definition in definitions:
         type_oid, typmod = binding.types.resolve(definition.type, binding.search_path)
+        if binding.types.fact(type_oid).kind == "p" and type_oid not in (oids.RECORD, oids.RECORDARRAY):
+            raise SqlError("42P16", f'column "{definition.name}" has pseudo-type {binding.types.name(type_oid)}')
         if definition.collation:
             require_collation(binding.catalog, binding.search_path, definition.collation, definition.position)
         if any(name == definition.name for name, _, _ in shape):

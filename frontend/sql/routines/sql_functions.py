@@ -194,6 +194,9 @@ STATEMENT_METHODS.add(_SqlFunction.evaluate)
 
 def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
     """Compile an SQL function or procedure. Its statements are bound when they first run."""
+    has_callers_types = routine.is_security_definer and routine.type == oids.RECORD and not routine.outputs
+    if has_callers_types and any(field.type >= oids.FIRST_USER_OID for field in types.fields or ()):
+        types = types._replace(fields=None)  # A cast would run the caller's domains as the owner, so types must match.
     function = _SqlFunction(routine, types, scope)
     if (expression := function.expression) is not None:
         try:

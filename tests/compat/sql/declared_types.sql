@@ -374,3 +374,11 @@ create table widened_1 (k int, a varchar(9), constraint c check (position('x' in
 alter table widened attach partition widened_1 default;
 -- diverges: a CHECK constraint cannot use tableoid
 create table own_oid (a int check (tableoid <> 0));
+create table analyzed (a int[], n int);
+insert into analyzed values ('{1,2}', 0), ('{1,2}', 0);
+analyze analyzed;
+select most_common_vals from pg_stats where schemaname = current_schema and tablename = 'analyzed' and attname = 'a';
+alter table analyzed add check (n > 0) not valid;
+alter table analyzed add id serial, alter n type bigint;
+alter table analyzed add other serial check (other > 1);
+insert into analyzed values (null, 0);

@@ -383,7 +383,9 @@ def rewrite_rows(
 
     `transform` is part of the statement, and runs as the current role. Everything else runs as the table's owner.
     """
-    writer, role = table_writer(environment, after), environment.context.role_oid
+    enforced = tuple([each for each in after.constraints if each.kind != "c" or each.validated])
+    writer = table_writer(environment, msgspec.structs.replace(after, constraints=enforced))
+    role = environment.context.role_oid
     return as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role))
 
 
@@ -419,7 +421,8 @@ def _rewrite_rows(
             row.extend([None] * (width - len(row)))
         null = _first_null(rows, places)
         try:
-            writer.insert_many(transaction, rows if null is None else rows[: null[0]], context, MOVED)
+            with context.settings_undone():  # The owner's functions must not change what `transform` calls next.
+                writer.insert_many(transaction, rows if null is None else rows[: null[0]], context, MOVED)
         except SqlError as error:
             raise while_rewriting(error, after) from None
         if null is not None:
