@@ -13,6 +13,7 @@ from typing import Any, Literal
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
+from storage.catalog import objects
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, Table, UserType, View, is_temporary
 from storage.catalog.references import SEPARATOR, references_of, used_oids, written_text
@@ -20,6 +21,12 @@ from storage.catalog.type_oids import element_of, is_user_type
 
 _VARIADIC_ELEMENTS = {2276: 2276, 2277: 2283, 5078: 5077}
 """The element types of the pseudo-types that can be VARIADIC: "any", anyarray and anycompatiblearray."""
+
+_SYSTEM_SCHEMAS = {
+    name: Schema(oid=oid, name=name)
+    for name, oid in (("sys", objects.SYS_SCHEMA_OID), ("information_schema", objects.INFORMATION_SCHEMA_OID))
+}
+"""The schemas without a record that need USAGE. pg_catalog is always searched, so a check would protect nothing."""
 
 _CAST_TO_USER_TYPE = re.compile(r'::(?:[\w$]+|(?:"[^"]*")+)\.')
 
@@ -47,7 +54,7 @@ def searched_schemas(
         SqlError: 42501 or 40001, as `SearchPath` describes.
     """
     if isinstance(search_path, SearchPath):
-        if len(names) > 1 and (schema := catalog.schema(names[-2])) is not None:
+        if len(names) > 1 and (schema := catalog.schema(names[-2]) or _SYSTEM_SCHEMAS.get(names[-2])) is not None:
             search_path.require_schema(schema, "U")
         if search_path.require_current is not None:
             search_path.require_current(names)

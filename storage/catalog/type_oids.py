@@ -19,7 +19,7 @@ table is wrong as soon as there are two databases or a transaction has an uncomm
 
 from __future__ import annotations
 
-_USER_BIT = 1 << 30
+USER_BIT = 1 << 30
 _END = 0x70000000
 """First OID of temporary objects (`storage.catalog.objects.FIRST_TEMPORARY_OID`)."""
 _FORM_SHIFT = 23
@@ -72,18 +72,18 @@ _FORMS = {oid: 2 * place + is_array for place, pair in enumerate(_PAIRS) for is_
 _FORMS[ENUM] = 0
 ELEMENT_FORMS = {array: element for element, array in _PAIRS}
 
-CITEXT_OID = _USER_BIT | _FORMS[CASELESS_TEXT] << _FORM_SHIFT
-HSTORE_OID = _USER_BIT | _FORMS[HSTORE] << _FORM_SHIFT
-VECTOR_OID = _USER_BIT | _FORMS[VECTOR] << _FORM_SHIFT
-HALFVEC_OID = _USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
-LTREE_OID = _USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
-LQUERY_OID = _USER_BIT | _FORMS[TEXT] << _FORM_SHIFT
+CITEXT_OID = USER_BIT | _FORMS[CASELESS_TEXT] << _FORM_SHIFT
+HSTORE_OID = USER_BIT | _FORMS[HSTORE] << _FORM_SHIFT
+VECTOR_OID = USER_BIT | _FORMS[VECTOR] << _FORM_SHIFT
+HALFVEC_OID = USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
+LTREE_OID = USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
+LQUERY_OID = USER_BIT | _FORMS[TEXT] << _FORM_SHIFT
 """OIDs of the extension types in every database. No other type has the number 0."""
 
 
 def is_user_type(oid: int) -> bool:
     """Check whether the type has a catalog record, or is the array type of a type that has one."""
-    return _USER_BIT <= oid < _END
+    return USER_BIT <= oid < _END
 
 
 def type_oid(kept_as: int, number: int) -> int:
@@ -97,7 +97,7 @@ def type_oid(kept_as: int, number: int) -> int:
         KeyError: A user-defined type cannot be based on `kept_as`.
     """
     form = ENUM if holds_labels(kept_as) else form_of(kept_as)
-    return _USER_BIT | _FORMS[ALIKE.get(form, form)] << _FORM_SHIFT | number
+    return USER_BIT | _FORMS[ALIKE.get(form, form)] << _FORM_SHIFT | number
 
 
 def range_forms(subtype: int) -> tuple[int, int]:
@@ -120,15 +120,15 @@ def number_of(oid: int) -> int:
 
 def form_of(oid: int) -> int:
     """Return the built-in type that represents a user-defined type's values. Other OIDs map to themselves."""
-    if not _USER_BIT <= oid < _END:
+    if not USER_BIT <= oid < _END:
         return oid
-    pair = _PAIRS[(oid & ~_USER_BIT) >> _FORM_SHIFT + 1]
+    pair = _PAIRS[(oid & ~USER_BIT) >> _FORM_SHIFT + 1]
     return pair[1] if oid & (1 << _FORM_SHIFT | _ARRAY_BIT) else pair[0]
 
 
 def holds_labels(oid: int) -> bool:
     """Check whether the type is an enum or a domain over an enum."""
-    return oid >> _ARRAY_SHIFT == _USER_BIT >> _ARRAY_SHIFT
+    return oid >> _ARRAY_SHIFT == USER_BIT >> _ARRAY_SHIFT
 
 
 def array_of(oid: int) -> int:

@@ -384,3 +384,44 @@ def test_a_domain_check_does_not_count_the_rows_behind_a_barrier(boreal: Server,
         for pin in (4711, 4712):
             reader.execute(f"SELECT FROM v WHERE pin = {pin} AND x = {operand}".encode())
         assert checks.count(4711) == checks.count(4712)
+
+
+@pytest.mark.parametrize("level", ["read committed", "repeatable read"])
+@pytest.mark.parametrize("change", ["DELETE FROM t", "REVOKE SELECT ON t FROM PUBLIC"])
+def test_a_copy_has_what_was_committed_while_it_waited(boreal: Server, level: str, change: str) -> None:
+    state = "SELECT count(*), has_table_privilege('public', 't', 'SELECT') FROM t"
+    with boreal.connect() as admin, ThreadPoolExecutor() as pool:
+        admin.execute("CREATE DATABASE awaited")
+        admin.execute(f"SET default_transaction_isolation = '{level}'")
+        with boreal.connect(dbname="awaited") as source:
+            source.execute("CREATE TABLE t AS SELECT 1 a; GRANT SELECT ON t TO PUBLIC")
+            copying = pool.submit(admin.execute, "CREATE DATABASE waiting TEMPLATE awaited", binary="DELETE" in change)
+            time.sleep(0.2)
+            source.execute(change)
+            expected = source.execute(state).fetchall()
+        if level == "repeatable read" and isinstance(copying.exception(), errors.SerializationFailure):
+            copying = pool.submit(admin.execute, "CREATE DATABASE waiting TEMPLATE awaited")
+        copying.result()
+        with boreal.connect(dbname="waiting") as copy:
+            found = copy.execute(state).fetchall()
+        for name in ("awaited", "waiting"):
+            admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
+        assert found == expected
+
+
+def test_a_definer_does_not_convert_its_variables_to_another_role_s_domain(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair, ThreadPoolExecutor() as pool:
+        pair.connect().require(f"""{SETUP}; CREATE DOMAIN r.d AS int CHECK (r.tell(VALUE) > 0);
+            CREATE TYPE r.c AS (a int); CREATE FUNCTION o.f(x anyelement) RETURNS int SECURITY DEFINER LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_advisory_xact_lock(7); PERFORM FROM o.parent; RETURN 1; END'""")
+        admin, reader = pair.connect().boreal.connection, pair.connect("sec_reader").boreal.connection
+        notices: list[object] = []
+        reader.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        admin.execute("SELECT pg_advisory_lock(7)")
+        calling = pool.submit(reader.execute, "SELECT o.f(ROW(1)::r.c)")
+        while not (calling.done() or admin.execute("SELECT FROM pg_locks WHERE NOT granted").rowcount):
+            time.sleep(0.01)
+        admin.execute("ALTER TYPE r.c ALTER ATTRIBUTE a TYPE r.d")
+        admin.execute("SELECT pg_advisory_unlock(7)")
+        assert isinstance(calling.exception(), errors.DatatypeMismatch)
+        assert not notices

@@ -204,13 +204,13 @@ class IdentifierAllocator:
         if not self._last_oid:  # Account for objects whose OIDs have no identifier key.
             self._last_oid = max(_used_oids(catalog), default=0)
         self._last_oid = max(self._last_oid, _newest(transaction, _IDENTIFIER_PREFIX))
-        self._last_oid = self._after(self._last_oid, FIRST_USER_OID)
+        self._last_oid = self._after(self._last_oid, FIRST_USER_OID, type_oids.USER_BIT)
         return self._last_oid
 
     def storage_id(self, transaction: Transaction) -> int:
         """Return a storage id (the number that prefixes a table's keys) that has never been used by any table."""
-        self._last_storage_id = max(self._last_storage_id, _newest(transaction, _STORAGE_PREFIX))
-        self._last_storage_id = self._after(self._last_storage_id, FIRST_USER_STORAGE_ID)
+        last = max(self._last_storage_id, _newest(transaction, _STORAGE_PREFIX))
+        self._last_storage_id = self._after(last, FIRST_USER_STORAGE_ID, keys.FIRST_TEMPORARY_STORAGE_ID)
         return self._last_storage_id
 
     def type_number(self, transaction: Transaction) -> int:
@@ -246,9 +246,11 @@ class IdentifierAllocator:
         self._last_temporary_storage_id += 1
         return self._last_temporary_storage_id
 
-    def _after(self, last: int, first: int) -> int:
-        """Return this node's smallest identifier that is greater than `last` and at least `first`."""
-        value = max(last + 1, first)
+    def _after(self, last: int, first: int, end: int) -> int:
+        """Return this node's next identifier after `last`, from `first` on. Raise 54000 if it could reach `end`."""
+        if (value := max(last + 1, first)) + STRIDE > end:
+            hint = "Restart the node to recover those of rolled-back DDL, or restore a dump into a new cluster."
+            raise SqlError("54000", "the identifiers for new objects are used up", hint=hint)
         return value + (self._residue - value) % STRIDE
 
 

@@ -210,6 +210,9 @@ def old_definition_denial(asking: Principal, functions: Set[int], past: Catalog)
     """Return the 42501 error if one of the functions prints definitions from a time when the role had no access."""
     if not asking.reads_all_history and earlier_principal(asking, past) is None:
         names = [proc_by_oid(oid).name for oid in functions if not is_routine(oid)]
-        if any(name.startswith("pg_get_") or name.endswith("_description") for name in names):
+        if any(
+            name.startswith(("pg_get_", "enum_range", "enum_first", "enum_last")) or name.endswith("_description")
+            for name in names
+        ):
             return history_denied("schema", "pg_catalog")
     return None

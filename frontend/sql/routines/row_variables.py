@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.types.arrays import map_elements
 from frontend.types.registry import type_by_oid
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Column
+from storage.catalog.objects import FIRST_USER_OID, Column
 from storage.encoding.records import record_class_for
 
 
@@ -54,6 +55,8 @@ def _reshaped(context: Context, before: Types, type_oid: int, value: Any) -> Any
     for column in new:
         former, item = fields.get(column.number, (column, None))
         if item is not None and (former.type, former.typmod) != (column.type, column.typmod):
+            if column.type >= FIRST_USER_OID:  # Its input could run another role's domains, also in a definer.
+                raise SqlError("42804", f'the type of field "{column.name}" has changed while a function was running')
             text = type_by_oid(former.type).output(item, context)
             items.append(type_by_oid(column.type).input(text, column.typmod, context))
         else:

@@ -18,6 +18,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Variable
 from frontend.sql.parser.statements import parse, parse_standard_body
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import walk
 from frontend.sql.routines import conversions, sites
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.signatures import Body, CallTypes
@@ -147,7 +148,16 @@ class _SqlFunction:
         self._queries = queries_of(routine, types, scope, is_stored=routine.is_standard_body)
         self._name, self._returns_set, self._result = routine.name, routine.returns_set, types.result
         self._takes_any = types.result == oids.RECORD and types.fields is None
-        finish = partial(result_of, routine.kind, types.result, types.fields)
+        has_callers_types = routine.is_security_definer and types.result == oids.RECORD and routine.kind != "p"
+        has_callers_types &= len(routine.outputs) < 2
+
+        def finish(query: Query, values: list[logical.Expression]) -> logical.Expression:
+            value = result_of(routine.kind, types.result, types.fields, query, values)
+            for each in walk(value) if has_callers_types else ():  # The caller's domains would run as the owner.
+                if isinstance(each, logical.Cast) and each.type >= oids.FIRST_USER_OID:
+                    raise SqlError("42804", "function return row and query-specified return row do not match")
+            return value
+
         layout = sites.Layout((), scope)
         self._value = sites.Conversion(layout, lambda query, value: finish(query, [value]))
         self._row = sites.Conversion(layout, lambda query, row: finish(query, conversions.field_values(query, row)))
@@ -194,9 +204,6 @@ STATEMENT_METHODS.add(_SqlFunction.evaluate)
 
 def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
     """Compile an SQL function or procedure. Its statements are bound when they first run."""
-    has_callers_types = routine.is_security_definer and routine.type == oids.RECORD and not routine.outputs
-    if has_callers_types and any(field.type >= oids.FIRST_USER_OID for field in types.fields or ()):
-        types = types._replace(fields=None)  # A cast would run the caller's domains as the owner, so types must match.
     function = _SqlFunction(routine, types, scope)
     if (expression := function.expression) is not None:
         try:

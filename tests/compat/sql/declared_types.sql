@@ -382,3 +382,17 @@ alter table analyzed add check (n > 0) not valid;
 alter table analyzed add id serial, alter n type bigint;
 alter table analyzed add other serial check (other > 1);
 insert into analyzed values (null, 0);
+
+-- A rewrite changes only the columns that the statement names.
+create table swapped (k int, a int, b int, c int, check (a <> b)) partition by list (k);
+create table swapped_1 partition of swapped default;
+insert into swapped values (1, 10, 20, 5);
+alter table swapped drop c, alter a type text using b + c, alter b type text using a;
+table swapped;
+create function drifting(int) returns int immutable language plpgsql as 'begin return $1; end';
+create table drifted (a int, g int generated always as (drifting(a)) stored unique, y int);
+insert into drifted values (1, default, 7);
+alter table drifted add foreign key (y) references drifted (g) not valid;
+create or replace function drifting(int) returns int immutable language plpgsql as 'begin return $1 + 100; end';
+alter table drifted alter y type bigint;
+table drifted;

@@ -15,6 +15,7 @@ from frontend.sql.ddl.draft import STRIDE, IdentifierAllocator
 from frontend.types.collations import initial_locale
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Index, Table
+from storage.encoding.keys import FIRST_TEMPORARY_STORAGE_ID
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 
@@ -244,6 +245,13 @@ def test_storage_ids_are_never_used_twice(node: Node) -> None:
     session.execute("create table u (a int)")
     assert table_of(node.view.catalogs.first, "u").storage > before
     assert session.execute("select count(*) from u") == [["0"]]
+
+
+@pytest.mark.parametrize(("counter", "end"), [("_last_oid", 1 << 30), ("_last_storage_id", FIRST_TEMPORARY_STORAGE_ID)])
+def test_identifiers_stay_in_their_range(node: Node, counter: str, end: int) -> None:
+    setattr(node.identifiers, counter, end - 2)
+    with pytest.raises(SqlError, match="used up"):
+        TestSession(node).execute("create table late (a int)")
 
 
 def test_nodes_allocate_different_identifiers(node: Node) -> None:

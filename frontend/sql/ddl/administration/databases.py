@@ -29,7 +29,8 @@ from frontend.sql.functions.system.signals import pg_terminate_backend
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.types.encodings import find_encoding
-from storage.catalog.objects import DATABASE_OID, TEMPLATE0_OID, Database, Role
+from storage.catalog.objects import CATALOG_STORAGE_ID, DATABASE_OID, TEMPLATE0_OID, Database, Role, Table
+from storage.encoding import keys
 
 PAUSES_SECONDS = (0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.037) + (0.1,) * 49
 """The pauses, 5 s in total, between checks for other sessions, so that a client need not wait after closing its
@@ -73,7 +74,10 @@ def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> St
     if draft.catalog.database_named(node.name) is not None:
         raise _exists(node.name)
     message = f'source database "{template.name}" is being accessed by other users'
-    yield from _wait_until_unused(environment, template, message)
+    source = environment.catalogs.by_database[template.oid]
+    if (yield from _wait_until_unused(environment, template, message)):  # Retry if those sessions have committed since.
+        starts = [keys.prefix(each, 0) for each in (CATALOG_STORAGE_ID, *[one.storage for one in source.all_of(Table)])]
+        environment.transaction.reads.ranges.extend([(low, keys.successor(low)) for low in starts])
     made = Database(
         oid=draft.new_oid(),
         name=node.name,
@@ -83,7 +87,6 @@ def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> St
         allows_connections=_flag(options.get("allow_connections"), default=True),
         is_template=_flag(options.get("is_template"), default=False),
     )
-    source = environment.catalogs.by_database[template.oid]
     yield from copy_database(environment, source, made)
     return "CREATE DATABASE"
 
@@ -176,16 +179,16 @@ def _users(environment: DdlEnvironment, database: Database) -> tuple[list[int], 
 
 def _wait_until_unused(
     environment: DdlEnvironment, database: Database, message: str, *, force: bool = False
-) -> Generator[float, None, None]:
-    """Wait briefly for other sessions to leave the database. Raise 55006 with `message` if any remain.
+) -> Generator[float, None, bool]:
+    """Wait briefly for other sessions to leave the database, and return whether any did. Raise 55006 if any remain.
 
     Args:
         force: Ignore the nodes that cannot be asked for their sessions.
     """
-    for pause_seconds in PAUSES_SECONDS:
+    for waits_count, pause_seconds in enumerate(PAUSES_SECONDS):
         sessions, nodes = _users(environment, database)
         if not sessions and (force or not nodes):
-            return
+            return waits_count > 0
         yield pause_seconds
     count = len(sessions)
     if count:
@@ -229,6 +232,7 @@ def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
             yield from pg_terminate_backend(context, process_id, 0)
     message = f'database "{database.name}" is being accessed by other users'
     yield from _wait_until_unused(environment, database, message, force=node.force)
+    _require_no_consumers(environment, database)
     inside = environment.catalogs.by_database[database.oid]
     objects = [oid for oid, item in inside.objects.items() if not isinstance(item, Role | Database)]
     draft.for_database(inside).drop(*objects)

@@ -384,7 +384,8 @@ def rewrite_rows(
     `transform` is part of the statement, and runs as the current role. Everything else runs as the table's owner.
     """
     enforced = tuple([each for each in after.constraints if each.kind != "c" or each.validated])
-    writer = table_writer(environment, msgspec.structs.replace(after, constraints=enforced))
+    columns = tuple([msgspec.structs.replace(each, generated=False) for each in after.columns])  # Keep their values.
+    writer = table_writer(environment, msgspec.structs.replace(after, constraints=enforced, columns=columns))
     role = environment.context.role_oid
     return as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role))
 
@@ -411,9 +412,7 @@ def _rewrite_rows(
             yield from _check_distinct(environment, after, index)
         return
     width = len(after.columns)
-    places = [
-        column.number - 1 for column in after.columns if column.not_null and not column.dropped and not column.generated
-    ]
+    places = [column.number - 1 for column in after.columns if column.not_null and not column.dropped]
     for chunk in table_rows(environment, before):
         with context.acting_as(role):
             rows = [transform(row) for _, row in chunk]

@@ -7,7 +7,6 @@ PostgreSQL sorts the actions into passes (drops first, then type changes, then a
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -118,19 +117,23 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
     for action in node.actions:
         _check_applies(found, action)
     of_types = [action for action in node.actions if action.kind == "alter column type"]
+    before = environment.draft.catalog
+
+    def apply(oid: int, action: Action) -> Work:
+        if node.asynchronous:
+            yield from _validate_constraint(environment, oid, action, asynchronous=True)
+        elif action.kind != "alter column type":
+            yield from _run(environment, oid, action, node)
+        elif action is of_types[-1]:  # One pass changes all types, so that each USING sees the original row.
+            yield from alter_columns.alter_types(environment, before.table(oid), of_types)
+
     for action in sorted(node.actions, key=lambda action: _PASS.get(action.kind, 6)):
         if isinstance(found, Table) and (found.parent or found.partition_key):
             if node.asynchronous and found.partition_key:
                 raise unsupported("ALTER TABLE ASYNC on a partitioned table")
-            apply = partial(_run_one, environment, node)
             yield from alter_partitioned.run(environment, found.oid, action, apply, only=node.only)
-        elif node.asynchronous:
-            yield from _validate_constraint(environment, found.oid, action, asynchronous=True)
-        elif action.kind != "alter column type":
-            yield from _run(environment, found.oid, action, node)
-        elif action is of_types[0]:
-            assert isinstance(found, Table)
-            yield from alter_columns.alter_types(environment, found, of_types)
+        else:
+            yield from apply(found.oid, action)
     if isinstance(found, Table) and environment.has_several and any(action.if_exists for action in node.actions):
         # Later statements rely on the object being absent, even if IF EXISTS dropped nothing.
         environment.draft.hold(found)
@@ -156,15 +159,6 @@ def _check_applies(found: Relation, action: Action) -> None:
         f'ALTER action {label} cannot be performed on relation "{found.name}"',
         detail=names.unsupported_detail(found),
     )
-
-
-def _run_one(environment: DdlEnvironment, node: ast.AlterTable, oid: int, action: Action) -> Work:
-    """Run one action on one table of a partition tree. Type changes are not combined into one pass."""
-    if action.kind == "alter column type":
-        return alter_columns.alter_types(environment, environment.draft.catalog.table(oid), [action])
-    if node.asynchronous:
-        return _validate_constraint(environment, oid, action, asynchronous=True)
-    return _run(environment, oid, action, node)
 
 
 def _run(environment: DdlEnvironment, oid: int, action: Action, node: ast.AlterTable) -> Work:

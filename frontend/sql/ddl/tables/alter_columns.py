@@ -377,7 +377,8 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         environment, msgspec.structs.replace(source, columns=before.columns), after, convert
     )
     for child, constraint in references.values():
-        yield from table_rewrite.validate_foreign_key(environment, draft.catalog.table(child), constraint)
+        if constraint.validated:
+            yield from table_rewrite.validate_foreign_key(environment, draft.catalog.table(child), constraint)
 
 
 def _with_type(

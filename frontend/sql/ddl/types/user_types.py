@@ -30,6 +30,7 @@ from storage.catalog.objects import (
     UserMultirange,
     UserType,
     View,
+    is_temporary,
 )
 
 LABEL_BYTES_MAX = 63
@@ -102,6 +103,8 @@ def _find(environment: DdlEnvironment, parts: list[str]) -> UserType | None:
 
 def require_free_name(environment: DdlEnvironment, schema: int, name: str) -> None:
     """Raise 42710 if a type, or the row type of a relation, already has this name in the schema."""
+    if is_temporary(schema):  # Refuse it before it uses up identifiers, for which TEMPORARY must not suffice.
+        raise unsupported(f'a dependency of permanent object "{name}" on a temporary object')
     catalog = environment.draft.catalog
     relation = catalog.relation(schema, name)
     if catalog.type(schema, name) is not None or isinstance(relation, Table | View):
