@@ -46,11 +46,6 @@ def set_name_resolver(kind: str, to_text: ToText, from_text: FromText) -> None:
     _RESOLVERS[_NAMES[kind]] = (to_text, from_text)
 
 
-def name_resolver(kind: str) -> tuple[ToText, FromText] | None:
-    """Return the (to_text, from_text) pair installed for a reg* type, or None."""
-    return _RESOLVERS.get(_NAMES[kind])
-
-
 def _behavior(oid: int) -> TypeBehavior:
     name = next(name for name, candidate in _NAMES.items() if candidate == oid)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
@@ -425,3 +425,16 @@ def test_a_definer_does_not_convert_its_variables_to_another_role_s_domain(borea
         admin.execute("SELECT pg_advisory_unlock(7)")
         assert isinstance(calling.exception(), errors.DatatypeMismatch)
         assert not notices
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_an_overlapping_analyze_does_not_publish_rewritten_values(boreal: Server, oracle: Oracle, first: int) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        sessions = [pair.connect().boreal.connection for _ in range(2)]
+        sessions[0].execute("CREATE TABLE t AS SELECT 'old' s FROM generate_series(1, 2)")
+        sessions[0].execute("BEGIN; ANALYZE t")
+        sessions[1].execute("BEGIN; ALTER TABLE t ALTER s TYPE text USING 'new'")
+        sessions[first].execute("COMMIT")
+        with pytest.raises(errors.SerializationFailure) if first else nullcontext():
+            sessions[1 - first].execute("COMMIT")
+        assert not sessions[0].execute("SELECT FROM pg_stats WHERE most_common_vals::text = '{old}'").rowcount

@@ -19,6 +19,7 @@ from frontend.evaluation.system_information import TableActivity
 from frontend.sql.planner.auto_statistics import AutoAnalysis, AutoStatistics
 from frontend.sql.planner.sampling import Analysis, IndexedExpression, KnownColumn
 from frontend.transaction.write_buffer import UNCHECKED
+from journal.event import LockStrength
 from storage.catalog.objects import STATISTICS_STORAGE_ID, is_temporary
 from storage.encoding.keys import prefix
 from storage.encoding.rows import encode_row, row_decoder
@@ -71,13 +72,17 @@ def statistics_key(table: Table) -> bytes:
 
 
 def record(transaction: Transaction, table: Table, analysis: Analysis) -> None:
-    """Store the result of ANALYZE as part of the transaction."""
-    transaction.put(statistics_key(table), encode_row([analysis.rows, _encode_analysis(analysis)]), UNCHECKED)
+    """Store the result of ANALYZE as part of the transaction, which fails if `forget_columns` commits first."""
+    transaction.reads.ranges.append((key := statistics_key(table), key + b"\1"))
+    transaction.put(key, encode_row([analysis.rows, _encode_analysis(analysis)]), UNCHECKED)
 
 
 def forget_columns(transaction: Transaction, table: Table, numbers: set[int]) -> None:
     """Remove the stored statistics of rewritten columns, and of all expressions, because they quote former values."""
-    data = transaction.get(statistics_key(table))
+    data = transaction.get(key := statistics_key(table))
+    if not is_temporary(table.oid):
+        transaction.lock(key + b"\0", int(LockStrength.EXCLUSIVE))  # It lies in the range that `record` reads.
+        transaction.put(key, data or b"", UNCHECKED)  # This replaces the result of an ANALYZE that commits first.
     if data is not None and (encoded := _decode(data)[1]) is not None:
         old = _decode_analysis(encoded)
         record(transaction, table, Analysis(old.rows, {n: each for n, each in old.columns.items() if n not in numbers}))

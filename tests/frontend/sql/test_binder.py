@@ -20,7 +20,8 @@ from frontend.sql.binder import bind
 from frontend.sql.parser.statements import parse
 from frontend.sql.plan.logical import BoundStatement
 from frontend.sql.system_catalog import registry
-from frontend.types.reg_types import name_resolver, set_name_resolver
+from frontend.types import oids
+from frontend.types.reg_types import _RESOLVERS
 from storage.catalog.catalog import Catalog
 from tests.frontend.fake_context import Superuser
 from tests.frontend.sql import binder_statements
@@ -64,11 +65,9 @@ def _relation_from_name(text: str, context: Any) -> int:
 @pytest.fixture(autouse=True, scope="module")
 def regclass_names() -> Iterator[None]:
     """Install a regclass name resolver. The session normally does this, but these tests run without one."""
-    before = name_resolver("regclass")
-    set_name_resolver("regclass", lambda oid, context: str(oid), _relation_from_name)
-    yield
-    if before is not None:
-        set_name_resolver("regclass", *before)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(_RESOLVERS, oids.REGCLASS, (lambda oid, context: str(oid), _relation_from_name))
+        yield
 
 
 class BindingContext(Superuser):

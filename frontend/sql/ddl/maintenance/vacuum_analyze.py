@@ -174,7 +174,6 @@ def _skip(environment: DdlEnvironment, name: str, tag: str) -> None:
 
 
 def _analyze(environment: DdlEnvironment, table: Table) -> Work:
-    environment.draft.rely_on(table.oid)  # The statistics must not quote values that concurrent DDL has removed.
     transaction = environment.transaction
     low = keys.prefix(table.storage, 0)
     ranges = len(transaction.reads.ranges)

@@ -392,12 +392,17 @@ def _with_type(
     type_oid, typmod, collation = column_type(environment, column.name, action.type, action.collation)
     types = Types(draft.catalog)
     using = action.expression
+    if column.generated and using is not None:
+        detail = f'Column "{column.name}" is a generated column.'
+        raise SqlError("42611", "cannot specify USING when altering type of generated column", detail=detail)
     source = using if using is not None else ast.ColumnReference(names=[column.name])
     fields = types.stored_fields(type_oid)
     target = msgspec.structs.replace(column, type=type_oid, typmod=typmod, collation=collation, fields=fields)
     target = with_locale(environment, target)
     bound = expressions.bind_using(environment, source, before, target, explicit=using is not None)
     _require_no_dependents(environment, table, column)
+    if column.generated:  # Its expression must be assignable to the new type.
+        expressions.row_function(environment, [column.default or "NULL"], table, [target])
     default = _converted_default(environment, column, target, types)
     if column.identity:
         if type_oid not in (oids.INT2, oids.INT4, oids.INT8):
