@@ -96,8 +96,11 @@ class NodeProcess:
         self.process.send_signal(signal.SIGTERM)
         try:
             status = self.process.wait(self.stop_seconds_max)
-        except subprocess.TimeoutExpired:
+        except subprocess.TimeoutExpired as error:
+            self.process.send_signal(signal.SIGABRT)  # The node then logs the stacks of its threads.
+            time.sleep(1)
             self.kill()
+            error.add_note(self.log.read_text(errors="replace")[-8000:] if self.log else "See the node's output.")
             raise
         self.process = None
         return status
