@@ -88,7 +88,8 @@ def needs_no_conversion(binding: StatementBinding, source: int, target: int) -> 
         return True
     source = binding.types.base(source)[0]
     path = cast_path(binding, source, target, "i")
-    return source == target or (path is not None and path.method == "binary" and source != oids.INT4)  # to an oid
+    # The binary casts of int4 go to unsigned types such as oid, and change negative values.
+    return source == target or (path is not None and path.method == "binary" and source != oids.INT4)
 
 
 def can_coerce(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> bool:

@@ -324,7 +324,7 @@ create domain members as member[];
 create table of_members (a members);
 alter domain member add check (value > 0);
 
--- Only a row of exactly the table's columns is the whole row.
+-- In WHEN, a ROW(...) of the table's type is not a reference to the whole row.
 create table lowered (a int, b text);
 create trigger bounds before insert on lowered for each row when (row(new.a, lower(new.b))::lowered <> new) execute function bounds('a');
 insert into lowered values (1, 'a'), (2, 'B') returning *;

@@ -97,7 +97,7 @@ def with_typed_literals(environment: DdlEnvironment, text: str, before: Table, a
         return {(one.position, one.type) for one in found if type(one) is logical.Constant and one.position in strings}
 
     changed = old = literals(before)
-    with suppress(SqlError):  # Then all get a cast, and the caller's binding reports any error that remains.
+    with suppress(SqlError):  # If binding fails, cast every literal. The caller reports any remaining error.
         changed = old ^ literals(after)
     positions = dict(changed)
     typed = [pair for pair in old if pair[0] in positions]

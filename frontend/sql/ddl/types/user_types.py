@@ -103,7 +103,7 @@ def _find(environment: DdlEnvironment, parts: list[str]) -> UserType | None:
 
 def require_free_name(environment: DdlEnvironment, schema: int, name: str) -> None:
     """Raise 42710 if a type, or the row type of a relation, already has this name in the schema."""
-    if is_temporary(schema):  # Refuse it before it uses up identifiers, for which TEMPORARY must not suffice.
+    if is_temporary(schema):  # Fail before allocating OIDs, which a role with only TEMPORARY could exhaust.
         raise unsupported(f'a dependency of permanent object "{name}" on a temporary object')
     catalog = environment.draft.catalog
     relation = catalog.relation(schema, name)
