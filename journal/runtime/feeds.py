@@ -36,8 +36,12 @@ from journal.runtime.applier import Applier
 from journal.runtime.compaction import LogCompactor
 from journal.runtime.core import Core
 from journal.runtime.members import Members
+from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
 from journal.runtime.recovery import adjudicator_for
+
+STALLED_SECONDS_MAX = 20.0
+"""How long a large transaction that sends no fragments may delay a member's catch-up."""
 
 
 class Feeds:
@@ -59,6 +63,7 @@ class Feeds:
         applier: Applier,
         reads: Reads,
         members: Members,
+        proposer: Proposer,
         keeper: LogCompactor,
         tls: ssl.SSLContext | None,
     ) -> None:
@@ -75,6 +80,8 @@ class Feeds:
         self._wake = core.wake
         self._applier = applier
         self._members = members
+        self._proposer = proposer
+        self._stalled_since: dict[tuple[int, int], float] = {}
         self._keeper = keeper
         self._tls = tls
         self._joins = False
@@ -103,15 +110,30 @@ class Feeds:
             raise NotReady("this member is still catching up")
         replay_from = self._machine.staging.replay_index()
         if replay_from is not None and replay_from <= self._log.first_index:
+            self._abandon_stalled()
             raise NotReady("large transactions are in progress, and the Raft log no longer has their beginning")
         index = applied if replay_from is None else min(applied, replay_from - 1)
         configuration = self._membership.at(index)
         # An entry of the current leader's term comes after everything committed in earlier terms.
-        knows = (
+        is_newest = (
             self._consensus.leader_name is not None and self._log.term_of(applied) == self._consensus.raftCurrentTerm
         )
-        is_newest = knows and configuration == self._membership.at(applied)
+        if configuration != self._membership.at(applied):
+            is_newest = False
+            self._abandon_stalled()
         return FeedCut(index, self._log.term_of(index), 0, configuration, is_newest)
+
+    def _abandon_stalled(self) -> None:
+        """Abandon the large transactions that have not grown while they delayed a catch-up. Their senders may be lost.
+
+        Fragments otherwise expire in log time, which stands still in an idle cluster.
+        """
+        now = self._lifetime.loop.time()
+        states = [(each.txid, each.fragments_count) for each in self._machine.staging.transactions()]
+        self._stalled_since = {state: self._stalled_since.get(state, now) for state in states}
+        for (txid, _), since in self._stalled_since.items():
+            if now - since > min(STALLED_SECONDS_MAX, self._settings.window_us / 1e6):
+                self._proposer.abandon(txid)
 
     def notify_behind(self, name: str) -> None:
         """Notify a peer that the entries it needs have been compacted. Leader only."""

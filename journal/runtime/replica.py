@@ -270,7 +270,7 @@ class Replica:
         self.propose, self.submit = proposer.propose, proposer.submit
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
         self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed)
-        self.feeds = Feeds(core, applier, reads, members, keeper, self._client_tls)
+        self.feeds = Feeds(core, applier, reads, members, proposer, keeper, self._client_tls)
         synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
         self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper)
 

@@ -143,12 +143,13 @@ def rows_of(db: Connection, tables: Iterable[str] = TABLES) -> dict[str, Counter
     return {name: Counter([text_of(row) for (row,) in rows]) for name, rows in found.items() if rows}
 
 
-def state_of(db: Connection) -> State:
+def state_of(db: Connection, *, with_policy: bool = True) -> State:
     with db.transaction(force_rollback=True):
         db.execute("SET LOCAL enable_seqscan = off")
         state = State(rows_of(db), [db.execute(query.encode()).fetchall() for query in QUERIES])
-        db.execute("SET LOCAL ROLE pg_monitor")
-        state.answers.append(db.execute("SELECT id FROM person ORDER BY id").fetchall())
+        if with_policy:
+            db.execute("SET LOCAL ROLE pg_monitor")
+            state.answers.append(db.execute("SELECT id FROM person ORDER BY id").fetchall())
     return state
 
 
@@ -216,13 +217,21 @@ def work(db: Connection, expected: list[State], start: int = 0, stop: int = len(
 def test_as_of(db: Connection, expected: list[State]) -> None:
     db.execute("GRANT HISTORY ON person TO PUBLIC")
     times: list[object] = []
-    for sql in WORKLOAD:
-        commit(db, sql)
-        times += db.execute("SELECT clock_timestamp()").fetchall()[0]
-    for time, state in zip(times, expected[1:], strict=True):
-        db.execute(f"BEGIN AS OF SYSTEM TIME '{time}'".encode())
-        assert state_of(db) == state
-        db.execute("COMMIT")
+    reindexed = next(number for number, sql in enumerate(WORKLOAD) if "REINDEX" in sql)
+    for part in (WORKLOAD[:reindexed], WORKLOAD[reindexed:]):
+        superseded = times.copy()  # A policy that calls functions refuses to read across a new function and a REINDEX.
+        for sql in part:
+            commit(db, sql)
+            times += db.execute("SELECT clock_timestamp()").fetchall()[0]
+        for time, state in zip(times, expected[1:], strict=False):
+            db.execute(f"BEGIN AS OF SYSTEM TIME '{time}'".encode())
+            if time in superseded:
+                assert state_of(db, with_policy=False) == (state.rows, state.answers[:-1])
+                with pytest.raises(psycopg.errors.InsufficientPrivilege, match="at a past snapshot"):
+                    state_of(db)
+            else:
+                assert state_of(db) == state
+            db.execute("COMMIT")
 
 
 def test_undo(db: Connection, expected: list[State]) -> None:

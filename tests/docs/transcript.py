@@ -31,10 +31,10 @@ _VARYING = {
     r"\d{4}-\d\d-\d\dT[\d:.]+Z": "TIME",
     r'(?<="complete_until":)[^}]+': "TIME",
     r"\b0/[0-9A-F]+": "LSN",
+    r"(?<=ends in )[0-9a-f]+": "HASH",  # Before TXID, because a hash can have a long run of digits.
     r"\d{12,}": "TXID",
     r"(?<=the leader is )[^)]+": "NODE",
     r"(?<=process )\d+": "PID",
-    r"(?<=ends in )[0-9a-f]+": "HASH",
 }
 
 

@@ -422,6 +422,31 @@ def test_voter_that_lost_its_disk_cannot_rejoin_directly() -> None:
     three(work)
 
 
+def test_fragments_of_a_lost_member_do_not_block_its_replacement(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.runtime.feeds.STALLED_SECONDS_MAX", 0.05)
+
+    async def work(cluster: Cluster) -> None:
+        follower = (await cluster.followers())[0]
+        number = cluster.number_of(follower)
+        await cluster.commit(1)
+        leader = await cluster.leader()
+        assert await follower.begin_large(2, 0).add([(PREFIX + b"lost", b"x", 0)])
+        while not len(leader.machine.staging):
+            await asyncio.sleep(0.01)
+        await cluster.crash(number, Loss.NOTHING)
+        assert (await change(await cluster.leader(), Change.REMOVE, member_of(cluster, number))).committed
+        cluster.disks[number] = SimulatedDisk()
+        again = await cluster.start(number, joining=True)
+        async with asyncio.timeout(30):
+            while not again.applier.index:
+                await asyncio.sleep(0.01)
+        assert (await change(await cluster.leader(), Change.ADD, member_of(cluster, number))).committed
+        await cluster.agree((await cluster.commit(3)).position)
+        assert not len(leader.machine.staging)
+
+    three(work)
+
+
 def test_configuration_changes_and_encoding() -> None:
     one, two = Member("a", "h", 1), Member("b", "h", 2, False, True)
     configuration = configuration_of([two, one])
