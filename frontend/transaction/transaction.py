@@ -400,7 +400,9 @@ class Transaction(Reader):
         lock_manager.release(self, start)
         if self.table_locks is not None:
             for oid in [oid for oid in self.table_locks if lock_manager.held.get(oid) is not self]:
-                self.reads.ranges.remove(self.table_locks.pop(oid).rows)
+                rows = self.table_locks.pop(oid).rows
+                if not self.serializable:  # Otherwise the range may have been merged with reads.
+                    self.reads.ranges.remove(rows)
         if self.takes_locks:
             for oid in [oid for oid in self.dependencies if not (is_temporary(oid) or lock_manager.has(oid, self))]:
                 del self.dependencies[oid]
@@ -429,6 +431,12 @@ class Transaction(Reader):
             self.dependencies.popitem()  # The retry may be planned for a newer version of the relation.
         if not self.serializable:
             del self.reads.ranges[range_count:]  # Key ranges read by DDL
+            self.keep_locked_ranges()
+
+    def keep_locked_ranges(self) -> None:
+        """Restore the conflict checks of the table locks that are still held, after ranges have been discarded."""
+        ranges = self.reads.ranges
+        ranges += [lock.rows for lock in (self.table_locks or {}).values() if lock.rows not in ranges]
 
     def abandon_fragments(self) -> None:
         """Abort any fragments sent before COMMIT. The transaction's ID changes, so that later ones cannot join them."""

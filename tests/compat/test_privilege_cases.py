@@ -438,3 +438,16 @@ def test_an_overlapping_analyze_does_not_publish_rewritten_values(boreal: Server
         with pytest.raises(errors.SerializationFailure) if first else nullcontext():
             sessions[1 - first].execute("COMMIT")
         assert not sessions[0].execute("SELECT FROM pg_stats WHERE most_common_vals::text = '{old}'").rowcount
+
+
+def test_drop_owned_drops_extensions(boreal: Server, oracle: Oracle) -> None:
+    """The tests' PostgreSQL has no trusted extension to compare with."""
+    with Pair(boreal.dsn, oracle.dsn), closing(Session(boreal.dsn, "postgres").connection) as admin:
+        admin.execute(
+            "GRANT CREATE ON DATABASE random_security TO sec_group; GRANT CREATE ON SCHEMA public TO sec_group;"
+            "SET ROLE sec_group; CREATE EXTENSION citext; RESET ROLE; CREATE TABLE t (a citext)"
+        )
+        with pytest.raises(errors.DependentObjectsStillExist):
+            admin.execute("DROP OWNED BY sec_group")
+        admin.execute("DROP OWNED BY sec_group CASCADE")
+        assert admin.execute("SELECT extname FROM pg_extension").fetchall() == [("plpgsql",)]

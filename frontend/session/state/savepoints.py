@@ -116,11 +116,8 @@ class Savepoints:
             transaction.buffer.rollback_to(savepoint.writes)
             self._release_locks(savepoint.lock_count)
             if savepoint.ranges is not None:
-                locked = [lock.rows for lock in (transaction.table_locks or {}).values()]
-                transaction.reads.ranges[:] = [
-                    *savepoint.ranges,
-                    *[rows for rows in locked if rows not in savepoint.ranges],
-                ]
+                transaction.reads.ranges[:] = savepoint.ranges
+                transaction.keep_locked_ranges()
         self._constraints.modes = savepoint.constraints_deferred
         del self._constraints.pending[savepoint.deferred_count :]
         self._participants.roll_back(savepoint.participants)

@@ -570,9 +570,9 @@ class SessionInformation:
         """Yield the planner's statistics for each analyzed column of the table (pg_stats)."""
         analysis = self._client.services.statistics.analysis(table)
         for number, column in sorted(analysis.columns.items()) if analysis is not None else ():
-            if number > len(table.columns) or table.columns[number - 1].dropped:
+            if number > len(table.columns) or (now := table.columns[number - 1]).dropped or not column.describes(now):
                 continue
-            common, bounds = column.known_values(table.columns[number - 1])
+            common, bounds = column.known_values(now)
             correlation = column.correlation if column.values_count else None
             yield ColumnValues(
                 number,

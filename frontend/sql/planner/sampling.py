@@ -58,6 +58,7 @@ class ColumnStatistics(msgspec.Struct, frozen=True):
         frequencies: The fraction of rows for each of the most common values.
         values: The most common values followed by the histogram bounds, encoded as one row.
         correlation: The correlation between value order and row order, from -1 to 1.
+        type: The OID of the type of `values`, or 0 if an earlier build has stored them.
     """
 
     distinct: float
@@ -67,9 +68,15 @@ class ColumnStatistics(msgspec.Struct, frozen=True):
     values: bytes = b""
     values_count: int = 0
     correlation: float = 0.0
+    type: int = 0
+
+    def describes(self, column: Column) -> bool:
+        """Check whether the values have the column's type, which may differ in an old or uncommitted catalog."""
+        return self.type == column.type or not self.values_count
 
     def known_values(self, column: Column) -> tuple[list[Any], list[Any]]:
         """Decode and return (most common values, histogram bounds)."""
+        assert self.describes(column)
         if not self.values_count:
             return [], []
         values = row_decoder([column.type] * self.values_count, [None] * self.values_count)(self.values)
@@ -141,6 +148,7 @@ def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnS
         frequencies=tuple([count / len(values) for count in common.values()]),
         values=row_encoder([column] * len(known))(known),
         values_count=len(known),
+        type=column.type,
         correlation=_correlation([value if order is None else order(value) for value in present]),
     )
 

@@ -183,7 +183,7 @@ class Statistics:
         if rows < ANALYZED_ROWS_MIN:
             return False
         known = self.analysis(table)
-        if known is None:
+        if known is None or any(each.values and not each.type for each in known.columns.values()):
             return True
         # ANALYZE does not store the change count, so only the row count reveals changes from before this node started.
         changed = max(changes - self._changes_at_analysis.get(table.storage, 0), abs(rows - known.rows))
@@ -222,9 +222,11 @@ class Statistics:
         )
         if found is None:
             return None
+        column = table.columns[attribute - 1] if isinstance(attribute, int) else attribute.column
+        if not found.describes(column):
+            return None
         known = self._columns.get((table.storage, attribute))
         if known is None or known[0] is not analysis:
-            column = table.columns[attribute - 1] if isinstance(attribute, int) else attribute.column
             known = analysis, KnownColumn(column, found, analysis.rows)
             self._columns[table.storage, attribute] = known
         return known[1]

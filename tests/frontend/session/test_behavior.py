@@ -22,6 +22,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from frontend.transaction.read_set import RANGES_MAX
 from frontend.wire.codec.messages import message
 from tests.frontend.session.test_protocol import COPY_DONE, SYNC, bind, copy_data, execute, parse, query, run
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
@@ -236,6 +237,23 @@ def test_serializable_prevents_write_skew_also_outside_of_blocks(open_connection
     one.execute("commit")
     with pytest.raises(errors.SerializationFailure):
         two.execute("commit")
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select b from t where a = 2; {many}; analyze z0",
+        "savepoint s; lock t in share mode; table t; {many}; table z0; rollback to s",
+    ],
+)
+def test_serializable_keeps_merged_reads(open_connection: Callable[..., Connection], sql: str) -> None:
+    one, two = open_connection(), open_connection()
+    one.execute(";".join([f"create temp table z{number} (a int)" for number in range(RANGES_MAX + 1)]).encode())
+    one.execute("begin isolation level serializable")
+    one.execute(sql.format(many=";".join([f"table z{number + 1}" for number in range(RANGES_MAX)])).encode())
+    two.execute("begin isolation level serializable; select b from t; update t set b = 1 where a = 2; commit")
+    with pytest.raises(errors.SerializationFailure):
+        one.execute("update t set b = 1 where a = 1; commit")
 
 
 @soak

@@ -40,6 +40,7 @@ from journal.log.snapshot import save_snapshot
 from journal.log.timelines import Timelines
 from journal.runtime.replica import Replica
 from tests.journal.cluster import PREFIX, Cluster, put, reached, run, simulated, three
+from tests.journal.remote.test_client import until
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.stopwatch import stopwatch
 
@@ -431,15 +432,12 @@ def test_fragments_of_a_lost_member_do_not_block_its_replacement(monkeypatch: py
         await cluster.commit(1)
         leader = await cluster.leader()
         assert await follower.begin_large(2, 0).add([(PREFIX + b"lost", b"x", 0)])
-        while not len(leader.machine.staging):
-            await asyncio.sleep(0.01)
+        await until(lambda: len(leader.machine.staging))
         await cluster.crash(number, Loss.NOTHING)
         assert (await change(await cluster.leader(), Change.REMOVE, member_of(cluster, number))).committed
         cluster.disks[number] = SimulatedDisk()
         again = await cluster.start(number, joining=True)
-        async with asyncio.timeout(30):
-            while not again.applier.index:
-                await asyncio.sleep(0.01)
+        await until(lambda: again.applier.index)
         assert (await change(await cluster.leader(), Change.ADD, member_of(cluster, number))).committed
         await cluster.agree((await cluster.commit(3)).position)
         assert not len(leader.machine.staging)

@@ -15,6 +15,7 @@ from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import default_privileges, role_grants
+from frontend.sql.ddl.kinds import change_member_owner
 from frontend.sql.parser import ast
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -22,8 +23,8 @@ from storage.catalog.objects import (
     TRAITS,
     CatalogObject,
     Database,
-    Extension,
     Index,
+    Member,
     Policy,
     Publication,
     Role,
@@ -47,6 +48,8 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
     for item in owned:
         if isinstance(item, Publication):
             change_publication_owner(environment, item, new.oid)
+        elif isinstance(item, Member):
+            change_member_owner(environment, item, node.new_role)
         else:
             environment.draft.put(owned_by(item, new.oid))
     return "REASSIGN OWNED"
@@ -62,7 +65,7 @@ def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
         if item.owner in old:
             if isinstance(item, Publication):
                 environment.draft.drop(item.oid)
-            elif not isinstance(item, Index | Extension | Database):
+            elif not isinstance(item, Index | Database):
                 removal.add(DropTarget.of(item))
     removal.run()
     environment.draft.put(*[_without(item, old, environment) for item in _objects(environment)])

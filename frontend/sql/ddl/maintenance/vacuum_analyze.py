@@ -18,6 +18,7 @@ from frontend.sql.parser import ast
 from frontend.sql.planner.statistics import record
 from frontend.sql.system_catalog import registry
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.read_set import ReadSet
 from storage.catalog.objects import Index, Sequence, Table, View
 from storage.catalog.partitions import leaves
 from storage.encoding import keys
@@ -176,12 +177,14 @@ def _skip(environment: DdlEnvironment, name: str, tag: str) -> None:
 def _analyze(environment: DdlEnvironment, table: Table) -> Work:
     transaction = environment.transaction
     low = keys.prefix(table.storage, 0)
-    ranges = len(transaction.reads.ranges)
     sample = None
     if not transaction.may_have_written(low, keys.successor(low)):
         sample = transaction.store.sample(table.storage, transaction.snapshot, REMOTE_SAMPLE_ROWS)
-    scan = sample or transaction.scan(low, keys.successor(low))
-    del transaction.reads.ranges[ranges:]  # Statistics are approximate, so the scan need not be serializable.
+    reads, transaction.reads = transaction.reads, ReadSet()  # Statistics are approximate, so they need no check.
+    try:
+        scan = sample or transaction.scan(low, keys.successor(low))
+    finally:
+        transaction.reads = reads
     sampler = Sampler(table, environment.draft.catalog)
     while not scan.done:
         sampler.take(scan.fetch(CHUNK_ROWS))

@@ -333,7 +333,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         is_rewritten = is_rewritten or action.expression is not None or not _same_storage(column, changed)
         changes.append((column, changed))
         texts.append(bound.text)
-    after = source
+    after, retyped = source, {column.number for column, _ in changes}
     for column, changed in changes:
         # If the table is not rewritten, rows that predate the column must still read as its `missing` value.
         missing = column.missing if _same_storage(column, changed) else changed.missing
@@ -341,7 +341,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
     references: dict[int, tuple[int, Constraint]] = {}
     with environment.context.overridden(_STORED_SETTINGS):
         for index in draft.catalog.indexes_of(source):
-            rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
+            rebound = rebound_index(environment, index, source, after, retyped)
             if rebound != index:
                 draft.put(rebound)
         for item in draft.catalog.attachments_of(source.oid):
@@ -351,14 +351,17 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
                 expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
             ]
             draft.put(msgspec.structs.replace(item, expressions=tuple(rebound_texts)))
-        after = _rebound_checks(environment, source, after, {column.number for column, _ in changes})
+        after = _rebound_checks(environment, source, after, retyped)
         for _, changed in changes:
             for child, constraint in constraints.check_reference_types(environment, after, changed):
                 references[constraint.oid] = child, constraint
     if not is_rewritten:
         draft.put(after)
+        for check in after.constraints:
+            if check.kind == "c" and check.validated and retyped.intersection(check.columns):
+                yield from table_rewrite.validate_check(environment, after, check)
         return
-    forget_columns(environment.transaction, source, {column.number for column, _ in changes})
+    forget_columns(environment.transaction, source, retyped)
     after = table_rewrite.in_new_storage(environment, after)
     draft.put(after)
     compute = expressions.row_function(environment, texts, before, [changed for _, changed in changes])

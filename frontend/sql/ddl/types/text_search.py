@@ -81,6 +81,8 @@ def _option_values(options: Sequence[ast.Option]) -> dict[str, str]:
 def create(environment: DdlEnvironment, node: ast.CreateTextSearch) -> str:
     """Execute CREATE TEXT SEARCH CONFIGURATION or DICTIONARY."""
     schema = names.creation_schema(environment, names.relation_name(node.names))
+    if is_temporary(schema.oid):  # Fail before allocating an OID, which a role with only TEMPORARY could exhaust.
+        raise unsupported("a temporary text search object")
     common: dict[str, Any] = {
         "oid": environment.draft.new_oid(), "name": node.names[-1], "schema": schema.oid,
         "owner": names.current_role_oid(environment),
