@@ -12,6 +12,7 @@ import socket
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from typing import Any
 
 import psycopg
@@ -279,6 +280,26 @@ def test_no_action_stops_at_a_definer(session: Connection, definition: str, body
     with session.transaction(force_rollback=True), pytest.raises(psycopg.Error) as raised:
         session.execute(f"{NO_ACTION}; CALL p()".encode())
     assert raised.value.sqlstate == error
+
+
+@pytest.mark.parametrize(
+    ("guard", "is_refused"),
+    [
+        ("CREATE TABLE g (c int REFERENCES c ON DELETE RESTRICT)", True),
+        ("CREATE TABLE g (c int REFERENCES c ON DELETE RESTRICT); GRANT UPDATE ON c TO PUBLIC", False),
+        ("CREATE TABLE g (c int REFERENCES c (p) ON UPDATE RESTRICT); GRANT UPDATE ON c TO PUBLIC", True),
+        ("CREATE TRIGGER g BEFORE DELETE ON c EXECUTE FUNCTION suppress_redundant_updates_trigger()", True),
+    ],
+)
+def test_no_action_respects_what_protects_a_child(session: Connection, guard: str, is_refused: bool) -> None:
+    session.execute(
+        f"""CREATE TABLE p (a int PRIMARY KEY); INSERT INTO p VALUES (1);
+        CREATE TABLE c (a int PRIMARY KEY, p int UNIQUE REFERENCES p ON DELETE CASCADE); INSERT INTO c VALUES (1, 1);
+        GRANT INSERT, DELETE ON p, c TO PUBLIC; GRANT USAGE ON SCHEMA coded TO PUBLIC; {guard}""".encode()
+    )
+    outcome = pytest.raises(errors.InsufficientPrivilege, match="suspend") if is_refused else nullcontext()
+    with session.transaction(force_rollback=True), outcome:
+        session.execute(f"SET LOCAL ROLE pg_monitor; {NO_ACTION}; DELETE FROM p".encode())
 
 
 def test_no_action_needs_ownership_of_partitions(session: Connection) -> None:

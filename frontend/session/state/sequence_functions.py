@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from frontend.access.privileges import denied
 from frontend.errors import SqlError
+from frontend.sql.ddl.sequence_allocator import refuse_rewinding
 from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
@@ -76,6 +77,9 @@ class SessionSequenceFunctions:
         block = self._block
         transaction = block.transaction
         if block.draft is not None and transaction is not None and sequence_oid in transaction.catalog_changes:
+            refuse_rewinding(
+                block.newest.catalog.objects.get(sequence_oid), block.draft.catalog.objects.get(sequence_oid)
+            )
             return block.draft.catalog
         return block.newest.catalog if block.temporary is None else block.newest_catalog
 

@@ -48,7 +48,7 @@ from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Constraint, Index, Locale, Table
-from storage.catalog.partitions import ancestors, column_numbers, leaves, row_converter, subtree
+from storage.catalog.partitions import ancestors, column_numbers, leaves, references_to, row_converter, subtree
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
@@ -373,19 +373,37 @@ def _require_may_suspend(
 
     Without the declared action or RESTRICT, these rows pass to whichever parent has the key at COMMIT.
     """
-    principal = context.principal
-    held = principal.relation_privileges(child)
-    if ("w" in held or held >= {"a", "d"}) and not is_secured(child, principal):
+    if (protected := _protected_table(context, child, constraint)) is None:
         return
     for row in children(transaction, context, child, constraint, values):
         if row is not None:
             raise SqlError(
                 "42501",
                 f'permission denied to suspend the action of foreign key constraint "{constraint.name}"',
-                hint=f'The role needs UPDATE, or INSERT and DELETE, on all rows of table "{child.name}".',
+                hint=f'The role needs UPDATE, or INSERT and DELETE, on all rows of table "{protected.name}", and must '
+                "own it if it has triggers.",
                 **_names(context, child, constraint),
             )
         yield EMPTY
+
+
+def _protected_table(context: Context, child: Table, constraint: Constraint) -> Table | None:
+    """Return a table whose privileges, policies or triggers could keep the role from changing a foreign key."""
+    principal, waiting, seen = context.principal, [(child, constraint)], {constraint.oid}
+    for then, key in waiting:
+        table, held = principal.catalog.objects.get(then.oid), principal.relation_privileges(then)
+        if not isinstance(table, Table) or not ("w" in held or held >= {"a", "d"}) or is_secured(table, principal):
+            return then
+        for part in subtree(principal.catalog, table):
+            if part.triggers and not principal.owns(part):
+                return part
+            names = {each.name for each in table.columns if each.number in key.columns or each.generated}
+            changed = {each.number for each in part.columns if "w" not in held or each.name in names}
+            for other, further in references_to(principal.catalog, part):
+                if further.oid not in seen and changed.intersection(further.foreign_columns):
+                    seen.add(further.oid)
+                    waiting.append((other, further))
+    return None
 
 
 class _Completed(NamedTuple):
@@ -429,6 +447,11 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
     """
     pending = pending_checks(deferred)
     deferred.clear()
+    with transaction.using(frozenset([check.table.oid for check in pending])):
+        yield from _run_deferred(transaction, context, pending)
+
+
+def _run_deferred(transaction: Transaction, context: Context, pending: list[Any]) -> Yields:
     parents = LockedParentCache()
     for count, check in enumerate(pending):
         if not count % CHUNK:

@@ -457,6 +457,19 @@ def _options(definition: Sequence) -> tuple[int, int, int, bool]:
     return definition.increment, definition.minimum, definition.maximum, definition.cycle
 
 
+def refuse_rewinding(committed: object, draft: object) -> None:
+    """Raise 0A000 if uncommitted options could move a sequence backwards, which ROLLBACK would not undo."""
+    if (
+        isinstance(committed, Sequence)
+        and isinstance(draft, Sequence)
+        and committed.generation == draft.generation
+        and _options(committed) != _options(draft)
+        and (draft.cycle or committed.increment * draft.increment < 0)
+    ):
+        message = f'cannot use sequence "{draft.name}" in the transaction that has changed its direction or its cycle'
+        raise SqlError("0A000", message, hint="Commit the ALTER SEQUENCE first, or add RESTART to it.")
+
+
 def _end_reached(definition: Sequence) -> SqlError:
     """Build error 2200H for a sequence that has reached its bound."""
     bound = f'maximum value of sequence "{definition.name}" ({definition.maximum})'
@@ -520,11 +533,7 @@ class SequenceAllocator:
         return state
 
     def position(self, definition: Sequence) -> StoredPosition:
-        """Return the position that the sequence relation shows as last_value and is_called."""
-        return self.state(definition).position
-
-    def peek(self, definition: Sequence) -> StoredPosition:
-        """Return the sequence's position without adopting `definition`, which can discard reserved values."""
+        """Return the sequence's last_value and is_called, without adopting `definition`, which may be an old one."""
         state = self._states.get((definition.oid, definition.generation))
         return (state or SequenceState(definition, self)).position
 
@@ -631,7 +640,7 @@ class SessionSequences:
         if state is None:
             state = self._temporary[key] = TemporarySequence(definition)
             if not is_temporary(definition.oid):
-                state.position = self._allocator.peek(definition)
+                state.position = self._allocator.position(definition)
         state.definition = definition
         return state
 

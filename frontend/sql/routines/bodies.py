@@ -74,8 +74,8 @@ def _with_checked_arguments(body: Body, columns: Sequence[Column | None]) -> Bod
     return run if any(columns) else body
 
 
-def _shape(relation: Table | View) -> list[tuple[int, int, bool]]:
-    return [(column.type, column.typmod, column.dropped) for column in relation.columns]
+def _shape(relation: Table | View) -> list[object]:
+    return [(column.type, column.typmod, column.dropped, column.fields) for column in relation.columns]
 
 
 def _as_trigger(body: Body, relation: Table | View) -> Body:

@@ -12,6 +12,7 @@ import pytest
 from frontend.errors import SqlError
 from frontend.sql.ddl.draft import IdentifierAllocator
 from frontend.sql.ddl.sequence_allocator import BLOCK_MIN, SequenceAllocator
+from storage.catalog.objects import Sequence
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 
@@ -133,6 +134,15 @@ def test_alter_sequence_restart_is_transactional(session: TestSession) -> None:
     assert values(session, 1) == [4]
     session.execute("alter sequence s restart")
     assert values(session, 2) == [1, 2]
+
+
+def test_reading_with_an_old_definition_does_not_apply_it(session: TestSession) -> None:
+    (old,) = session.catalog.all_of(Sequence)
+    session.execute("alter sequence s increment 10")
+    assert values(session, 1) == [1]
+    state = session.node.sequences.state(*session.catalog.all_of(Sequence))  # as held by a waiting nextval
+    assert session.node.sequences.last_value(old) == 1
+    assert state.next_value(session) == 11
 
 
 def test_changed_increment_continues_after_the_last_value(session: TestSession) -> None:
