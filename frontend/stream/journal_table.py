@@ -376,4 +376,9 @@ def _jsonb_text(value: Any, oid: int, context: Context) -> str:
     """Return a value's jsonb text. The json text of numbers, containers and json values may need normalizing."""
     text = to_json_text(value, oid, context)
     is_canonical = value is None or oid in _BARE or (text[0] == '"' and oid != oids.JSON)
-    return text if is_canonical else canonical_jsonb(text)
+    try:
+        return text if is_canonical else canonical_jsonb(text)
+    except SqlError as error:
+        if not error.sqlstate.startswith("22"):
+            raise
+        return json_string(text)  # json allows some texts that jsonb does not, such as "\u0000".

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
+from frontend.evaluation.context import output_context
 from frontend.types.registry import type_by_oid
 from journal.event import Outcome, Verdict
 from storage.catalog.catalog import Catalog
@@ -26,6 +27,8 @@ OC001 = "schema has been updated by another transaction, please retry: (OC001)"
 
 OID_MAX = 0xFFFFFFFF
 """The largest OID. A larger dependency is an advisory lock ticket (`frontend.services.locks.cluster_locks`)."""
+
+KEY_CHARACTERS_MAX = 1000
 
 _NOT_WRITTEN = (b"", 0)
 
@@ -137,13 +140,14 @@ def _schema_name(table: Table | None, catalog: Catalog) -> str | None:
 
 
 def resolve_conflict_key(
-    key: bytes, catalog: Catalog, store: Store, snapshot: int, writes: Mapping[bytes, Write]
+    key: bytes, catalog: Catalog, store: Store, snapshot: int, writes: Mapping[bytes, Write], began: int
 ) -> ConflictKey:
     """Resolve a storage key to its table, key columns, and key values.
 
     Args:
         snapshot: The commit timestamp at which to read the key's row.
         writes: The writes of the transaction that lost. They spare a remote store a read.
+        began: That transaction's snapshot.
     """
     storage_id = int.from_bytes(key[:4], "big")
     index_id = int.from_bytes(key[4:6], "big")
@@ -156,7 +160,7 @@ def resolve_conflict_key(
     columns = _key_columns(table, index)
     try:
         stored = _written_row(key, index_id, table, writes) if store.is_remote else None
-        stored = stored or _stored_row(key, index_id, table, store, snapshot)
+        stored = stored or _stored_row(key, index_id, table, store, snapshot, began)
     except (ReadFailed, WouldBlock):  # The conflict is reported even if its row cannot be read now.
         stored = None
     if not stored or not columns or not all(columns):
@@ -169,20 +173,21 @@ def _describe(lost: ConflictKey, key: bytes, context: Context) -> str:
     """Describe a conflicting key as `table "t", key (id)=(1)`, omitting values that are unknown or hidden from the
     role.
     """
-    table, columns, values, _ = lost
+    table, columns, values, catalog = lost
     if table is None:
         storage_id = int.from_bytes(key[:4], "big")
         return "the catalog" if storage_id < FIRST_USER_STORAGE_ID else f"storage {storage_id}"
     if len(key) <= keys.PREFIX_LENGTH:
         return f'table "{table.name}"'
-    if values is None or not may_reveal_values(context.principal, table, columns):
+    if values is None or catalog is None or not may_reveal_values(context.principal, table, columns):
         return f'a row of table "{table.name}"'
     names = ", ".join(table.columns[number - 1].name for number in columns)
+    context = output_context(context, catalog)  # The transaction may have dropped the key's type.
     texts = [
         "null" if value is None else type_by_oid(table.columns[number - 1].type).output(value, context)
         for number, value in zip(columns, values, strict=True)
     ]
-    return f'table "{table.name}", key ({names})=({", ".join(texts)})'
+    return f'table "{table.name}", key ({names})=({", ".join(texts)[:KEY_CHARACTERS_MAX]})'
 
 
 def _key_columns(table: Table, index: Index | None) -> tuple[int, ...]:
@@ -197,8 +202,8 @@ def _written_row(key: bytes, index_id: int, table: Table, writes: Mapping[bytes,
     return writes.get(keys.prefix(table.storage, 0) + value, _NOT_WRITTEN)[0] if index_id else value
 
 
-def _stored_row(key: bytes, index_id: int, table: Table, store: Store, snapshot: int) -> bytes | None:
-    """Return the row under `key` or for the index entry `key`, or its last version if it was deleted."""
+def _stored_row(key: bytes, index_id: int, table: Table, store: Store, snapshot: int, began: int) -> bytes | None:
+    """Return the row under `key` or for the index entry `key`, or a deleted one that was visible at `began`."""
     row_key = key
     if index_id:
         version = store.get_version(key, snapshot)
@@ -214,4 +219,6 @@ def _stored_row(key: bytes, index_id: int, table: Table, store: Store, snapshot:
     version = store.get_version(row_key, snapshot)
     if version is not None and not version[1]:
         version = store.get_version(row_key, version[0] - 1)
+        if version is not None and version[0] > began:
+            return None
     return None if version is None else version[1]

@@ -429,7 +429,7 @@ class Transaction(Reader):
             dependency_count = 0
         while len(self.dependencies) > dependency_count:
             self.dependencies.popitem()  # The retry may be planned for a newer version of the relation.
-        if not self.serializable:
+        if self.reads.ranges and not self.serializable:
             del self.reads.ranges[range_count:]  # Key ranges read by DDL
             self.keep_locked_ranges()
 

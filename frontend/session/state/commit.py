@@ -25,6 +25,7 @@ from frontend.transaction.lock_requests import lock_for_commit
 from frontend.transaction.locks import LockConflict
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
+from frontend.wire.internal_errors import as_sql_error
 from journal.event import NO_PROVENANCE, Outcome, Verdict
 from storage import waiting
 
@@ -162,9 +163,8 @@ class SessionCommit:
                 self._services.committer.propose(transaction, self._provenance, self._metadata, self._decided)
             except LockConflict as busy:
                 self._decided(_verdict_of(busy))
-            except SqlError as error:
-                assert self._done is not None
-                self._done(error)
+            except Exception as failure:
+                self._rejected(None, failure)
 
         assert transaction.lock_manager is not None
         transaction.proposed = True  # the COMMIT goes on even if the client disconnects
@@ -196,7 +196,12 @@ class SessionCommit:
             waiting.start(partial(self.error_for, verdict), self._rejected)  # it may read the conflicting row
 
     def _rejected(self, error: SqlError | None, failure: BaseException | None) -> None:
-        if failure is not None:
+        """Report a failed COMMIT, even if building its error has failed too. Only that releases its locks."""
+        if isinstance(failure, SqlError):
+            error = failure
+        elif isinstance(failure, Exception):
+            error = as_sql_error(failure, self._block.session.context.backend_pid)
+        elif failure is not None:
             raise failure
         assert self._done is not None
         self._done(error)
@@ -207,10 +212,10 @@ class SessionCommit:
         view, services, catalog = self._services.view, self._services, block.newest.catalog
         transaction = block.transaction
         txid = transaction.assigned_id if transaction is not None else 0
-        writes = transaction.writes if transaction is not None else {}
+        writes, began = (transaction.writes, transaction.snapshot) if transaction is not None else ({}, 0)
         lost = None
         if verdict.outcome == Outcome.CONFLICT:
-            lost = resolve_conflict_key(verdict.key, catalog, view.store, view.snapshot, writes)
+            lost = resolve_conflict_key(verdict.key, catalog, view.store, view.snapshot, writes, began)
         if verdict.outcome in (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT):
             relation = lost.table.oid if lost is not None and lost.table is not None else verdict.relation
             isolation = self._settings.get("transaction_isolation") or ""

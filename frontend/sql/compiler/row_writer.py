@@ -32,7 +32,6 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from frontend.access.privileges import may_reveal_values
-from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size, value_bytes
@@ -107,7 +106,8 @@ def row_writer(target: logical.WriteTarget) -> RowWriter:
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
     if target.table.parent or target.keys:
         parts += (*[key.table for key in target.ancestors], target.keys, target.routed_from)
-    identity = (*[id(part) for part in parts], *_routine_calls(target))
+    expressions = target.generated, target.checks, target.indexes, target.ancestors
+    identity = (*map(id, parts), *walk.catalog_facts(expressions))
     found = _writers.get(identity)
     if found is not None:
         _writers.move_to_end(identity)
@@ -119,13 +119,6 @@ def row_writer(target: logical.WriteTarget) -> RowWriter:
     if len(_writers) > WRITERS_MAX:
         _writers.popitem(last=False)
     return writer
-
-
-def _routine_calls(target: logical.WriteTarget) -> Iterator[Hashable]:
-    """Yield what can change in the target's calls of user-defined functions while the table stays the same."""
-    for item in walk.walk((target.generated, target.checks, target.indexes, target.ancestors)):
-        if isinstance(item, logical.Call) and is_routine(item.proc_oid):
-            yield item.proc_oid, item.strict, *[argument for argument in item.arguments if not argument.position]
 
 
 class RowWriter:

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from operator import is_not
 from typing import Any, TypeVar
 
@@ -25,6 +25,8 @@ from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import NODE_CLASSES, replace
 from frontend.types import oids
+from storage.catalog.objects import FIRST_USER_OID
+from storage.catalog.type_oids import form_of, is_user_type
 
 Node = TypeVar("Node")
 
@@ -231,6 +233,21 @@ def free_columns(node: object) -> frozenset[int]:
             made.update(item.existing_ids)
             made.update(item.excluded_ids)
     return frozenset(used - made)
+
+
+def catalog_facts(node: object) -> Iterator[Hashable]:
+    """Yield what DDL can change in a table's bound expressions while the table stays the same, for a cache key.
+
+    An expression that computes a value of a row type yields its `id`, so the cache must keep the tree alive.
+    """
+    for item in walk(node):
+        if type(item) is logical.ColumnRef or not isinstance(item, logical.Expression):
+            continue
+        if isinstance(item, logical.Call) and item.signature.startswith(ROUTINE_PREFIX):
+            yield item.proc_oid, item.strict, *[argument for argument in item.arguments if not argument.position]
+        is_of_relation = item.type >= FIRST_USER_OID and not is_user_type(item.type)
+        if is_of_relation or form_of(item.type) in (oids.RECORD, oids.RECORDARRAY):
+            yield id(item)
 
 
 def is_volatile_call(node: object) -> bool:

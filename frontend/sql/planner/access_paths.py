@@ -16,7 +16,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
-from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import as_key, is_key
@@ -220,8 +219,8 @@ def bound_parts(
 ) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
     """Bind an index and return (key expressions, conjuncts of the predicate), or None if that fails.
 
-    The column ids in the expressions are attribute numbers. Results are cached unless they call a routine, whose
-    defaults and strictness can change while the index stays the same.
+    The column ids in the expressions are attribute numbers. Results are cached unless DDL can change them while
+    the index stays the same.
     """
     known = _parts.get(id(index))
     if known is not None and known[0] is index and known[1] is table:
@@ -229,7 +228,7 @@ def bound_parts(
     if len(_parts) > 2000:
         _parts.clear()
     found = _bind_parts(table, index, catalog)
-    if found and not any(isinstance(item, logical.Call) and is_routine(item.proc_oid) for item in walk.walk(found)):
+    if found and not any(walk.catalog_facts(found)):
         _parts[id(index)] = (index, table, found)
     return found
 

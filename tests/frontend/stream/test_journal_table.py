@@ -351,3 +351,11 @@ def test_changes_are_reported_after_old_versions_are_collected(tmp_path: Path) -
         ("insert", '{"id": 4}', None),
         ("update", '{"id": 4}', None),
     ]
+
+
+def test_json_that_jsonb_refuses_is_shown_as_a_string(connection: Connection) -> None:
+    connection.execute(r"""create table odd_json (j json); insert into odd_json values ('["\u0000"]')""")
+    assert rows(
+        connection, """select after from sys.journal where "table" = 'odd_json' and operation = 'insert'"""
+    ) == [({"j": r'["\u0000"]'},)]
+    connection.execute("drop table odd_json")

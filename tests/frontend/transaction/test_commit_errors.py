@@ -39,7 +39,7 @@ STATES = {
 @pytest.mark.parametrize("outcome", [outcome for outcome in Outcome if outcome != Outcome.COMMITTED])
 def test_every_outcome_has_its_sqlstate(outcome: Outcome) -> None:
     verdict = Verdict(outcome, winner=7, relation=99, reason="because")
-    lost = resolve_conflict_key(verdict.key, bootstrap_catalog(), cast(VersionedStore, None), 1, {})
+    lost = resolve_conflict_key(verdict.key, bootstrap_catalog(), cast(VersionedStore, None), 1, {}, 1)
     error = verdict_error(verdict, bootstrap_catalog(), lost, cast(Context, FakeContext()), 17)
     assert error.sqlstate == STATES[outcome]
     assert error.message
@@ -63,6 +63,7 @@ insert into pk values (1, 0), (2, 0);
 insert into composite values (1, 'x y', '2024-02-29', 0);
 insert into uniq values (1, 'one'), (2, 'two');
 insert into bare values (1, 0);
+create type e as enum ('a'); create table labeled (k e primary key, v int); insert into labeled values ('a', 0);
 insert into "Odd ""name" values (1.50, 0);
 """
 CONFLICTS = {
@@ -116,6 +117,31 @@ def test_detail_names_the_key_and_the_winner(node: Server, name: str) -> None:
         assert detail.endswith(expected)
         assert raised.value.diag.schema_name == SCHEMA
         assert raised.value.diag.table_name == expected.split('"')[1] or name == "odd"
+
+
+@pytest.mark.parametrize(
+    ("first", "concurrent", "last", "expected"),
+    [
+        ("update labeled set v = 1", ["update labeled set v = 2"], "drop type e cascade", r"key \(k\)=\(a\)"),
+        (
+            "select from pk where a = 7",
+            ["insert into pk values (7)", "delete from pk where a = 7"],
+            "delete from bare",
+            'a row of table "pk"',
+        ),
+    ],
+    ids=["dropped type", "row that the loser could never see"],
+)
+def test_detail_of_what_is_gone(node: Server, first: str, concurrent: list[str], last: str, expected: str) -> None:
+    with node.connect() as loser, node.connect() as winner:
+        for connection in (loser, winner):
+            connection.execute(f"set search_path = {SCHEMA}")
+        loser.execute(f"begin isolation level serializable; {first}")
+        for sql in concurrent:
+            winner.execute(sql)
+        loser.execute(last)
+        with pytest.raises(errors.SerializationFailure, match=expected):
+            loser.execute("commit")
 
 
 def test_detail_hides_the_key_from_a_role_that_cannot_read_it(node: Server) -> None:
