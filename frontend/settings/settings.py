@@ -20,7 +20,6 @@ PostgreSQL's, so add a Boreal-specific one (`boreal.*`) to its `DIFFERENT` list.
 from __future__ import annotations
 
 import difflib
-import importlib.resources
 import math
 import re
 import string
@@ -31,12 +30,12 @@ from datetime import datetime
 from functools import cache, lru_cache
 from typing import Any
 
-import msgspec
-
 from frontend.errors import SqlError, unsupported
+from frontend.types.characters import BOOLEANS
 from frontend.types.encodings import find_encoding
 from frontend.types.integers import saturating_int
 from frontend.types.json_types import canonical_jsonb
+from frontend.types.pg_type import load_rows
 from frontend.types.zones import find_zone, zone_names
 from storage.encoding.ascii_case import lower_ascii
 
@@ -79,12 +78,7 @@ def _invalid(definition: Definition, value: str, hint: str | None = None, *, det
 
 def parse_boolean(value: str) -> bool | None:
     """Parse any of PostgreSQL's boolean spellings, including prefixes. Return None for other text."""
-    text = value.lower()
-    if text in ("1", "on") or (text and ("true".startswith(text) or "yes".startswith(text))):
-        return True
-    if text in ("0", "of", "off") or (text and ("false".startswith(text) or "no".startswith(text))):
-        return False
-    return None
+    return BOOLEANS.get(value.lower())
 
 
 def _boolean(value: str, definition: Definition) -> str:
@@ -679,9 +673,8 @@ _TRANSACTION_MODES = ("transaction_isolation", "transaction_read_only", "transac
 
 @cache
 def _postgresql_settings() -> dict[str, dict[str, Any]]:
-    data = importlib.resources.files("frontend.builtin").joinpath("pg_settings.json").read_bytes()
-    facts = msgspec.json.decode(data)
-    return {row[0].lower(): dict(zip(facts["columns"], row, strict=True)) for row in facts["rows"]}
+    columns, rows = load_rows("pg_settings")
+    return {row[0].lower(): dict(zip(columns, row, strict=True)) for row in rows}
 
 
 def postgresql_setting_row(lowered: str) -> dict[str, Any] | None:

@@ -162,18 +162,16 @@ def char_from_text(text: str) -> str:
 
 # boolean
 
-_TRUE = frozenset({"t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"})
-_FALSE = frozenset({"f", "fa", "fal", "fals", "false", "n", "no", "of", "off", "0"})
+BOOLEANS = dict.fromkeys(("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"), True)
+BOOLEANS |= dict.fromkeys(("f", "fa", "fal", "fals", "false", "n", "no", "of", "off", "0"), False)
 _BOOL_TEXT = {True: b"t", False: b"f"}
 _BOOL_BINARY = {True: b"\x01", False: b"\x00"}
 
 
 def _bool_input(text: str, typmod: int, context: Context) -> bool:
     word = text.strip(" \t\n\v\f\r").lower()
-    if word in _TRUE:
-        return True
-    if word in _FALSE:
-        return False
+    if word in BOOLEANS:
+        return BOOLEANS[word]
     raise invalid_syntax("boolean", text)
 
 

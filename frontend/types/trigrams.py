@@ -33,7 +33,7 @@ def pattern_trigrams(pattern: str) -> set[str]:
     A word next to a wildcard may continue on that side, so it is not padded there.
     """
     found: set[str] = set()
-    segments = _literal_segments(pattern)
+    segments = literal_segments(pattern)
     for place, segment in enumerate(segments):
         text = segment.lower()
         for word in _WORD.finditer(text):
@@ -44,7 +44,7 @@ def pattern_trigrams(pattern: str) -> set[str]:
     return {group for group in found if "σ" not in group and "ς" not in group}
 
 
-def _literal_segments(pattern: str) -> list[str]:
+def literal_segments(pattern: str) -> list[str]:
     """Split a LIKE pattern at its wildcards, resolving escapes."""
     segments = [""]
     characters = iter(pattern)

@@ -221,19 +221,22 @@ def text_of(node: Node | None, outer_priority: int = 0) -> str:
     return f"( {text} )" if priority < outer_priority else text
 
 
-def _checksum(lexeme: bytes) -> int:
-    """Return the signed checksum by which PostgreSQL orders terms: CRC-32's table, applied from the high byte."""
+_CRC32_TABLE = [zlib.crc32(bytes([octet]), 0xFFFFFFFF) ^ 0xFFFFFFFF for octet in range(256)]
+"""The standard CRC-32 lookup table."""
+
+
+def legacy_crc32(data: bytes) -> int:
+    """Return PostgreSQL's signed "legacy" CRC-32, which uses the reflected table with the non-reflected algorithm."""
     checksum = 0xFFFFFFFF
-    for byte in lexeme:
-        row = zlib.crc32(bytes((checksum >> 24 ^ byte,)), 0xFFFFFFFF) ^ 0xFFFFFFFF
-        checksum = row ^ (checksum << 8 & 0xFFFFFFFF)
+    for byte in data:
+        checksum = _CRC32_TABLE[checksum >> 24 ^ byte] ^ (checksum << 8 & 0xFFFFFFFF)
     return (checksum ^ 0x7FFFFFFF) - 0x80000000
 
 
 def node_key(node: Node) -> tuple[Any, ...]:
     """Return a key that orders trees as PostgreSQL does. It ignores weights and prefix flags."""
     if isinstance(node, Term):
-        return 1, -_checksum(node.lexeme), node.lexeme
+        return 1, -legacy_crc32(node.lexeme), node.lexeme
     operands = tuple([node_key(each) for each in reversed(node.operands)])
     return 0, -node.operator, -len(operands), operands, -node.distance
 

@@ -36,9 +36,7 @@ def _name(node: ast.Expression, subqueries: dict[int, str]) -> tuple[str, int]:
             return (name, strength) if strength > 1 else ("case", 1)
         case ast.SubqueryExpression(kind="scalar"):
             return subqueries.get(id(node), NO_NAME), 2
-        case ast.SubqueryExpression(kind=kind):
-            return kind, 2
-        case ast.MinMax(kind=kind) | ast.JsonConstructor(kind=kind):
+        case ast.SubqueryExpression(kind=kind) | ast.MinMax(kind=kind) | ast.JsonConstructor(kind=kind):
             return kind, 2
         case ast.SqlValue(name=value_name):
             return value_name, 2

@@ -324,4 +324,4 @@ def bind_reference(
     )
     source = PlanSource(query, alias, plan)
     scope = [ScopeColumn(column.name, column.type, column.typmod, expression=reference(column)) for column in columns]
-    return source, [NamespaceItem(alias, rename(scope, item.alias, position), source)]
+    return source, [NamespaceItem(alias, rename(scope, item.alias), source)]

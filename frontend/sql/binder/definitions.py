@@ -218,7 +218,7 @@ class _Renaming:
                 node.star = True
                 replace_node(self.nodes, node, ast.Coalesce([node]))  # In a list, a bare star would be expanded.
         for target, name in unnamed:
-            if label(target.expression, {}) != name and not _is_expanded(target.expression):
+            if label(target.expression, {}) != name and not ast.is_star(target.expression):
                 target.alias = name
 
     def _rename(self, reference: Reference, now: Any) -> None:
@@ -428,12 +428,6 @@ def _replaced(value: object, old: ast.Node, new: ast.Node) -> object:
     if isinstance(value, list):
         value[:] = [_replaced(each, old, new) for each in value]
     return new if value is old else value
-
-
-def _is_expanded(node: ast.Expression) -> bool:
-    return (isinstance(node, ast.ColumnReference) and node.star) or (
-        isinstance(node, ast.FieldSelection) and node.name is None
-    )
 
 
 def _qualifier(node: ast.ColumnReference) -> list[str]:

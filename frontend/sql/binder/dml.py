@@ -446,9 +446,7 @@ def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Targe
     shown_schema = schema if item.alias is None else None
     if isinstance(relation, Table):
         row_ids = new_row_ids(query, relation)
-        source, names = table_item(
-            query, relation, alias, shown_schema, item.alias, item.position, privilege_codes, row_ids
-        )
+        source, names = table_item(query, relation, alias, shown_schema, item.alias, privilege_codes, row_ids)
         assert source.privileges is not None
         source.is_only = item.only
         set_lateral(names, True, False)
@@ -460,7 +458,7 @@ def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Targe
     made: list[TableSource] = []
 
     def make(base: Table, base_alias: str, above: RequiredPrivileges) -> NamespaceItem:
-        source, names = table_item(query, base, base_alias, None, None, 0, "", row_ids, above)
+        source, names = table_item(query, base, base_alias, None, None, "", row_ids, above)
         made.append(source)
         return names[0]
 
@@ -486,13 +484,6 @@ def _bind_sources(
     elif target.written is not None and target.written.condition is not None:
         condition = conjunction([part for part in (target.written.condition, condition) if part is not None])
     return [target.source, *sources], condition
-
-
-def _source_plan(sources: Sequence[Source], condition: logical.Expression | None) -> logical.Plan:
-    plan = join_sources(sources)
-    if condition is not None:
-        plan = logical.Filter(columns=plan.columns, input=plan, condition=condition)
-    return plan
 
 
 def _keeps_row_key(target: logical.WriteTarget, assigned: Assigned) -> bool:
@@ -528,7 +519,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     source.written_xmax = logical.Constant(type=oids.XID, value=0)  # the new row version has not been deleted
     partition_id = partition_column(query, target.table, source)
     columns, returning = bind_returning(query, node.returning, target.view, target.written)
-    plan = _source_plan(sources, condition)
+    plan = join_sources(sources, condition)
     if assigned.records:
         # Evaluate the subquery of (a, b) = (SELECT …) once per row.
         plan = logical.Project(
@@ -569,7 +560,7 @@ def _bind_delete(query: Query, node: ast.Delete) -> logical.Plan:
     return logical.Delete(
         columns=columns,
         target=bind_target(query.binding, target.table, target.row_ids, ("DELETE",)),
-        source=_source_plan(sources, condition),
+        source=join_sources(sources, condition),
         key_id=key.id,
         row_id=row.id,
         returning=returning,

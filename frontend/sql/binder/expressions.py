@@ -124,7 +124,7 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
     relation, name = names[-2], names[-1]
     item = scopes.find_item(query, schema, relation, position)
     if item is None:
-        raise scopes.missing_relation(query, relation, schema, position)
+        raise scopes.missing_relation(query, relation, position)
     found = scopes.item_column(item[0], name, position)
     if found is not None:
         query.binding.use_column(position, item[0], name)
@@ -142,7 +142,7 @@ def _bind_star(query: Query, node: ast.ColumnReference) -> logical.Expression:
     schema = node.names[-2] if len(node.names) >= 2 else None
     item = scopes.find_item(query, schema, node.names[-1], node.position)
     if item is None:
-        raise scopes.missing_relation(query, node.names[-1], schema, node.position)
+        raise scopes.missing_relation(query, node.names[-1], node.position)
     return scopes.whole_row(item[1], item[0], node.position)
 
 

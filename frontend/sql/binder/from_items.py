@@ -58,14 +58,12 @@ def bind_from(query: Query, items: Sequence[ast.FromItem]) -> list[Source]:
     return sources
 
 
-def join_sources(sources: Sequence[Source]) -> logical.Plan:
-    """Build the cross join of the sources, or a single empty row if there are none."""
-    if not sources:
-        return logical.OneRow(columns=())
-    plan = sources[0].build()
+def join_sources(sources: Sequence[Source], condition: logical.Expression | None = None) -> logical.Plan:
+    """Build the cross join of the sources, or a single empty row if there are none, filtered by `condition`."""
+    plan = sources[0].build() if sources else logical.OneRow(columns=())
     for source in sources[1:]:
         plan = make_join("inner", plan, source.build(), None)
-    return plan
+    return plan if condition is None else logical.Filter(columns=plan.columns, input=plan, condition=condition)
 
 
 def bind_item(query: Query, item: ast.FromItem) -> Bound:
@@ -150,11 +148,11 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if variables is not None and node.name in variables.transition_tables:
         binding.calls_routines = True  # A cursor must read the rows at OPEN. Another trigger may be running at FETCH.
         table: Any = TransitionTable(node.name, binding.catalog.table(variables.relation))
-        return _bind_virtual(query, table, alias, None, item.alias, position, None)
+        return _bind_virtual(query, table, alias, None, item.alias, None)
     relation, schema = find_relation(binding, node)
     shown_schema = schema if item.alias is None else None
     if isinstance(relation, Table):
-        scanned, items = table_item(query, relation, alias, shown_schema, item.alias, position, "r")
+        scanned, items = table_item(query, relation, alias, shown_schema, item.alias, "r")
         scanned.is_only = item.only
         binding.use_item(position, items[0])
         return scanned, items
@@ -166,7 +164,7 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if isinstance(relation, SequenceRecord):
         binding.use_relation(relation.oid, relation.version)
         relation = binding.system.sequence_relation(shown_schema or "", relation)
-    return _bind_virtual(query, relation, alias, shown_schema, item.alias, position, privileges)
+    return _bind_virtual(query, relation, alias, shown_schema, item.alias, privileges)
 
 
 def _bind_virtual(
@@ -175,7 +173,6 @@ def _bind_virtual(
     alias: str,
     schema: str | None,
     written: ast.Alias | None,
-    position: int,
     privileges: RequiredPrivileges | None,
 ) -> Bound:
     binding = query.binding
@@ -189,7 +186,7 @@ def _bind_virtual(
         ScopeColumn(name, type_oid, typmod, source, number, privileges=privileges)
         for number, (name, type_oid, typmod) in enumerate(relation.columns, 1)
     ]
-    names = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=relation.oid)
+    names = NamespaceItem(alias, rename(columns, written), source, schema=schema, relation_oid=relation.oid)
     return source, [names]
 
 
@@ -199,7 +196,6 @@ def table_item(
     alias: str,
     schema: str | None,
     written: ast.Alias | None,
-    position: int,
     privilege_codes: str,
     row_ids: Sequence[int] = (),
     written_through: RequiredPrivileges | None = None,
@@ -223,11 +219,11 @@ def table_item(
         for column in table.columns
         if not column.dropped
     ]
-    item = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=table.oid)
+    item = NamespaceItem(alias, rename(columns, written), source, schema=schema, relation_oid=table.oid)
     return source, [item]
 
 
-def rename(columns: list[ScopeColumn], alias: ast.Alias | None, position: int) -> list[ScopeColumn]:
+def rename(columns: list[ScopeColumn], alias: ast.Alias | None) -> list[ScopeColumn]:
     """Apply the column name list of an alias. Raise 42P10 if the list is too long."""
     if alias is None or not alias.columns:
         return columns
@@ -286,7 +282,7 @@ def _bind_view(
         ScopeColumn(column.name, column.type, column.typmod, None, declared.number, reference(column), privileges)
         for column, declared in zip(plan.columns, view.columns, strict=True)
     ]
-    item = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=view.oid)
+    item = NamespaceItem(alias, rename(columns, written), source, schema=schema, relation_oid=view.oid)
     query.binding.use_item(position, item)
     return source, [item]
 
@@ -325,7 +321,7 @@ def _bind_subquery(query: Query, item: ast.SubqueryItem) -> Bound:
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, expression=reference(column)) for column in plan.columns
     ]
-    names = NamespaceItem(alias, rename(columns, item.alias, item.position), source)
+    names = NamespaceItem(alias, rename(columns, item.alias), source)
     names.relation_visible = item.alias is not None
     return source, [names]
 
@@ -369,7 +365,7 @@ def _bind_join(query: Query, item: ast.JoinItem) -> Bound:
         check_conflicts(inner, [merged_item])
         extra.append(merged_item)
     if item.alias is not None:
-        columns = rename(columns, item.alias, item.position)
+        columns = rename(columns, item.alias)
         aliased = NamespaceItem(item.alias.name, columns, None)
         aliased.join, join.alias = join, item.alias.name
         return join, [aliased, *extra]

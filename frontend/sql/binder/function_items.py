@@ -72,7 +72,7 @@ def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, li
         source.row_type = query.binding.types.base(calls[0].type)[0]
     scope = [ScopeColumn(each.name, each.type, each.typmod, source, number) for number, each in enumerate(columns, 1)]
     scalar_item = is_scalar and len(calls) == 1 and not item.ordinality
-    names = NamespaceItem(alias, rename(scope, item.alias, item.position), source, scalar=scalar_item)
+    names = NamespaceItem(alias, rename(scope, item.alias), source, scalar=scalar_item)
     query.binding.use_item(item.position, names)
     return source, [names]
 

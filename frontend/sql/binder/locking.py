@@ -67,7 +67,7 @@ def bind_locking(query: Query, node: ast.Select) -> Locks:
         sources: list[Source | None] = [*query.sources]
         if clause.relations:
             items = [item for item in query.namespace if item.source is not None]
-            sources = [_named(query, items, relation, name).source for relation in clause.relations]
+            sources = [_named(items, relation, name).source for relation in clause.relations]
         for source in filter(None, sources):
             locks = _locks_of(source, clause)
             if locks and source.nullable:
@@ -110,7 +110,7 @@ def _check_shape(query: Query, node: ast.Select, name: str) -> None:
             raise SqlError("0A000", f"{name} is not allowed with {what}")
 
 
-def _named(query: Query, items: list[NamespaceItem], relation: ast.RelationName, name: str) -> NamespaceItem:
+def _named(items: list[NamespaceItem], relation: ast.RelationName, name: str) -> NamespaceItem:
     position = relation.position
     if relation.schema is not None:
         raise SqlError("42601", f"{name} must specify unqualified relation names", position=position)

@@ -69,7 +69,7 @@ class _Merge:
         self.row_ids = new_row_ids(query, relation)
         shown_schema = schema if written.alias is None else None
         self.target, self.target_names = table_item(
-            query, relation, self.name, shown_schema, written.alias, written.position, "", self.row_ids
+            query, relation, self.name, shown_schema, written.alias, "", self.row_ids
         )
         self.target.is_only = written.only
         self.privileges: list[RequiredPrivileges] = []  # of the actions; reads are recorded in `target`

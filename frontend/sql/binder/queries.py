@@ -245,9 +245,7 @@ class SelectBody(Body):
 
     def finish(self) -> logical.Plan:
         query = self.query
-        plan = join_sources(self.sources)
-        if self.where is not None:
-            plan = logical.Filter(columns=plan.columns, input=plan, condition=self.where)
+        plan = join_sources(self.sources, self.where)
         if self.keys or self.sets is not None or query.aggregates or self.having is not None or query.groupings:
             plan = self._grouped(plan)
         windows = tuple([(window.partition_by, window.order_by, window.frame) for window in query.windows])
@@ -573,7 +571,7 @@ def _find_output(query: Query, targets: Sequence[Target], item: ast.SortItem) ->
             raise SqlError("42703", f'column "{expression.names[0]}" does not exist', position=expression.position)
         from frontend.sql.binder.scopes import missing_relation
 
-        raise missing_relation(query, expression.names[-2], None, expression.position)
+        raise missing_relation(query, expression.names[-2], expression.position)
     if not isinstance(expression, ast.ColumnReference | ast.Constant):
         raise refusal
     return find_target(query, targets, expression, "ORDER BY")

@@ -693,7 +693,7 @@ def _distance(source: str, target: str) -> int:
     return previous[-1]
 
 
-def missing_relation(query: Query, name: str, schema: str | None, position: int) -> SqlError:
+def missing_relation(query: Query, name: str, position: int) -> SqlError:
     """Build the 42P01 error for an unknown qualifier, with PostgreSQL's hints about hidden FROM items."""
     level: Query | None = query
     while level is not None:

@@ -98,7 +98,7 @@ def expand_star(query: Query, node: ast.ColumnReference) -> list[tuple[str, logi
             if (fields := types.shape_of(value, shapes)) is not None:
                 return [(field.name, field_at(value, at, field, node.position)) for at, field in enumerate(fields)]
         if found is None:
-            raise scopes.missing_relation(query, node.names[-1], schema, node.position)
+            raise scopes.missing_relation(query, node.names[-1], node.position)
         return [(column.name, column.reference(node.position)) for column in found[0].columns]
     items = [item for item in query.namespace if item.columns_visible and not item.lateral_only]
     if not items:

@@ -156,7 +156,7 @@ def view_target(
             if isinstance(inner.source, TableSource):
                 inner.source.is_only = source.only
             levels = ((inner.source.privileges, {column.number: column.number for column in relation.columns}),)
-        inner.columns = rename(inner.columns, source.alias, 0)  # the column names at the time the view was created
+        inner.columns = rename(inner.columns, source.alias)  # the column names at the time the view was created
         calls = (len(query.aggregates), len(query.windows), len(query.set_returning))
         with query.seeing_only(inner):  # Without its alias, a target has the name of the column that it shows.
             targets = bind_targets(query, [ast.Target(each.expression) for each in select.targets])
@@ -206,7 +206,7 @@ def require_checkable(binding: StatementBinding, view: View) -> None:
     query = Query(binding)
 
     def make(table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
-        return table_item(query, table, alias, None, None, 0, "", row_ids, above)[1][0]
+        return table_item(query, table, alias, None, None, "", row_ids, above)[1][0]
 
     try:
         row_ids = new_row_ids(query, base_table(binding, view, "UPDATE"))

@@ -11,8 +11,8 @@ from typing import Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import check_value_size
-from frontend.sql.executor.values import OMITTED
-from frontend.types.arrays import ELEMENTS_MAX, unsupported_lower_bound
+from frontend.sql.executor.values import OMITTED, flattened
+from frontend.types.arrays import ELEMENTS_MAX, dimensions, unsupported_lower_bound
 
 Subscripts = tuple[Any, ...]
 
@@ -62,7 +62,7 @@ def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
         return values
     _require_dimensions(array, subscripts)
     if len(subscripts) > 1:
-        return _replaced_slices(array, subscripts, _flat(source))
+        return _replaced_slices(array, subscripts, source)
     low, high = subscripts[0]
     low = 1 if low is OMITTED else low
     high = len(array) if high is OMITTED else high
@@ -81,11 +81,7 @@ def _require_numbers(subscripts: Subscripts) -> None:
 
 
 def _require_dimensions(array: Any, subscripts: Subscripts) -> None:
-    dimensions = 0
-    while isinstance(array, list) and array:
-        dimensions += 1
-        array = array[0]
-    if dimensions != len(subscripts):
+    if len(dimensions(array)) != len(subscripts):
         raise SqlError("2202E", "wrong number of array subscripts")
 
 
@@ -122,7 +118,7 @@ def _taken(source: list[Any], low: int, high: int) -> list[Any]:
     """Return the leading elements of `source` that fill the slice low:high."""
     if high < low:
         raise SqlError("2202E", "upper bound cannot be less than lower bound")
-    values = _flat(source)
+    values = flattened(source) or []
     if len(values) < high - low + 1:
         raise SqlError("2202E", "source array too small")
     return values[: high - low + 1]
@@ -151,9 +147,3 @@ def _replaced_slices(array: list[Any], subscripts: Subscripts, source: list[Any]
         return result
 
     return replace(array, 0)
-
-
-def _flat(source: Any) -> list[Any]:
-    if source and isinstance(source[0], list):
-        return [element for item in source for element in _flat(item)]
-    return list(source)

@@ -19,6 +19,7 @@ from frontend.sql.functions.comparison_operators import comparable_timestamp
 from frontend.sql.plan.physical import Conversion
 from frontend.types import oids
 from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, context_zone, is_infinite_timestamp
+from frontend.types.trigrams import literal_segments
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 
 _DATETIMES = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
@@ -57,13 +58,7 @@ def _starting_with(context: Context, prefix: str) -> Sequence[str | None]:
 
 
 def _like(context: Context, pattern: str) -> Sequence[str | None]:
-    prefix = []
-    characters = iter(pattern[:_PREFIX_LENGTH_MAX])
-    for character in characters:
-        if character in "%_":
-            break
-        prefix.append(next(characters, "") if character == "\\" else character)
-    return _starting_with(context, "".join(prefix))
+    return _starting_with(context, literal_segments(pattern[:_PREFIX_LENGTH_MAX])[0])
 
 
 def _regular_expression(context: Context, pattern: str) -> Sequence[str | None]:

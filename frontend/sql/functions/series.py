@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
+from typing import TypeVar
 
 from frontend.builtin.registry import set_returning
 from frontend.errors import SqlError
@@ -13,6 +14,8 @@ from frontend.sql.functions.numeric.numeric_division import add_exactly
 from frontend.types.datetime import Interval, context_zone
 from frontend.types.interval import interval_key
 from frontend.types.zones import zone_by_name
+
+Value = TypeVar("Value", int, Decimal)
 
 
 def _zero_step() -> SqlError:
@@ -45,32 +48,24 @@ def generate_numerics(start: Decimal, stop: Decimal, step: Decimal = Decimal(1))
     _check_finite(step, "step size")
     if step == 0:
         raise _zero_step()
-    return _numerics(start, stop, step)
+    return _series(start, stop, step, lambda current: add_exactly(current, step))
 
 
-def _numerics(start: Decimal, stop: Decimal, step: Decimal) -> Iterator[Decimal]:
-    current = start
-    while current <= stop if step > 0 else current >= stop:
-        yield current
-        current = add_exactly(current, step)
-
-
-def _timestamps(start: int, stop: int, step: Interval, advance: Callable[[int], int]) -> Iterator[int]:
-    direction = interval_key(step)
+def _series(start: Value, stop: Value, direction: Value, advance: Callable[[Value], Value]) -> Iterator[Value]:
     current = start
     while current <= stop if direction > 0 else current >= stop:
         yield current
         current = advance(current)
 
 
-def _check_step(step: Interval) -> None:
+def _timestamps(start: int, stop: int, step: Interval, advance: Callable[[int], int]) -> Iterator[int]:
     if interval_key(step) == 0:
         raise _zero_step()
+    return _series(start, stop, interval_key(step), advance)
 
 
 @set_returning("generate_series(timestamp,timestamp,interval)")
 def generate_timestamps(start: int, stop: int, step: Interval) -> Iterable[int]:
-    _check_step(step)
     return _timestamps(start, stop, step, lambda current: timestamp_plus_interval(current, step))
 
 
@@ -84,5 +79,4 @@ def generate_timestamps_with_zone(
 ) -> Iterable[int]:
     """Generate a timestamptz series, adding days and months in `zone` or else the session's time zone."""
     place = context_zone(context) if zone is None else zone_by_name(zone)
-    _check_step(step)
     return _timestamps(start, stop, step, lambda current: timestamptz_plus_interval_in(place, current, step))

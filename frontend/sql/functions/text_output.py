@@ -12,7 +12,6 @@ from typing import Any
 
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.arrays import VECTOR_ELEMENTS
 from frontend.types.network import full_text
 from frontend.types.registry import type_by_oid
 
@@ -52,8 +51,3 @@ def types_for(arguments: Sequence[Any], argument_types: Sequence[int]) -> Sequen
     """Return one type per argument, repeating the last type for the expanded elements of a VARIADIC array."""
     missing = len(arguments) - len(argument_types)
     return [*argument_types, *list(argument_types[-1:]) * missing] if missing > 0 else argument_types
-
-
-def element_type(oid: int) -> int:
-    """Return the element type OID of an array type, including int2vector and oidvector."""
-    return VECTOR_ELEMENTS.get(oid) or type_by_oid(oid).element

@@ -160,13 +160,14 @@ class ExpressionParser(JsonParser):
 
     def query_or_expression(self) -> tuple[ast.Select | None, Expression | None]:
         """Parse a query or one expression inside parentheses. Return (query, None) or (None, expression)."""
+        query = self.optional_query()
+        return query, self.expression() if query is None else None
+
+    def optional_query(self) -> ast.Select | None:
+        """Parse the query that follows an opening parenthesis. Return None if something else follows."""
         if self.starts_query(self.index):
-            return self.query(), None
-        if self.type == "(":
-            query = self.try_query()
-            if query is not None:
-                return query, None
-        return None, self.expression()
+            return self.query()
+        return self.try_query() if self.type == "(" else None
 
     def starts_query(self, index: int) -> bool:
         """Check whether a query begins at token `index`. VALUES without a following `(` is a name."""
@@ -274,10 +275,7 @@ class ExpressionParser(JsonParser):
     def membership(self, left: Expression, negated: bool, position: int) -> Expression:
         """Parse the parenthesized list or subquery after `[NOT] IN`."""
         self.expect("(")
-        if self.starts_query(self.index):
-            query: ast.Select | None = self.query()
-        else:
-            query = self.try_query() if self.type == "(" else None
+        query = self.optional_query()
         items = [] if query is not None else self.expressions()
         self.expect(")")
         return ast.In(left, items, query, negated, position=position)
@@ -449,10 +447,7 @@ class ExpressionParser(JsonParser):
     def parenthesized(self, position: int) -> Expression:
         """Parse `(expression)`, `(query)`, or a row of two or more expressions."""
         self.expect("(")
-        if self.starts_query(self.index):
-            query: ast.Select | None = self.query()
-        else:
-            query = self.try_query() if self.type == "(" else None
+        query = self.optional_query()
         if query is not None:
             self.expect(")")
             return self.indirection(ast.SubqueryExpression("scalar", query, position=position))

@@ -297,9 +297,7 @@ class Parser(ExpressionParser):
             result.having = self.expression()
         if self.type == "window":
             self.advance()
-            result.windows = [self.window_definition()]
-            while self.accept(","):
-                result.windows.append(self.window_definition())
+            result.windows = self.list_of(self.window_definition)
         return result
 
     def into_table(self) -> ast.IntoTable:

@@ -179,7 +179,7 @@ def _can_parameterize_query(query: Select) -> bool:
     if query.group_by or query.distinct is not None or query.operation is not None:
         compared: list[Expression] = [*query.group_by, *(query.distinct or ())]
         compared += [item.expression for item in query.order_by]
-        return not any(_has_lifted(expression) for expression in compared)
+        return not any(isinstance(node, ast.Parameter) and node.lifted is not None for node in ast.nodes(compared))
     return True
 
 
@@ -200,14 +200,6 @@ def _queries(node: object) -> list[Select]:
         elif isinstance(current, list):
             waiting.extend(item for item in current if isinstance(item, ast.Node | list))
     return found
-
-
-def _has_lifted(node: object) -> bool:
-    if isinstance(node, ast.Parameter):
-        return node.lifted is not None
-    if isinstance(node, ast.Node):
-        return any(_has_lifted(getattr(node, name)) for name in node.__struct_fields__)
-    return isinstance(node, list) and any(_has_lifted(item) for item in node)
 
 
 def parse_expression(text: str) -> Expression:

@@ -393,10 +393,7 @@ def only_expression(node: ast.Statement) -> ast.Expression | None:
     if not isinstance(node, ast.Select) or len(node.targets) != 1:
         return None
     found = node.targets[0].expression
-    is_star = (isinstance(found, ast.ColumnReference) and found.star) or (
-        isinstance(found, ast.FieldSelection) and found.name is None
-    )
-    if is_star or node != ast.Select(targets=node.targets, position=node.position):
+    if ast.is_star(found) or node != ast.Select(targets=node.targets, position=node.position):
         return None
     return None if any(isinstance(item, ast.Select) for item in ast.nodes(found)) else found
 

@@ -134,7 +134,7 @@ class _Expansion:
                 tests = [list(map(self._operator, names, [node.operand] * 2, bounds)) for bounds in ranges]
                 return _joined(negated, [_joined(not negated, pair) for pair in tests])
             case ast.Operator(name="=" | "<>", left=ast.Row(elements=left), right=ast.Row(elements=right)) if not any(
-                map(_is_star, left + right)
+                map(ast.is_star, left + right)
             ):
                 return _joined(node.name == "=", list(map(self._operator, [node.name] * len(left), left, right)))
         return None
@@ -149,9 +149,3 @@ def _joined(needs_all: bool, tests: list[ast.Expression]) -> ast.Expression:
 
 def _is_typed_literal(node: ast.Expression) -> bool:
     return isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant)
-
-
-def _is_star(node: ast.Expression) -> bool:
-    return (
-        node.star if isinstance(node, ast.ColumnReference) else isinstance(node, ast.FieldSelection) and not node.name
-    )

@@ -44,7 +44,7 @@ def _columns(context: Context, view: View, operation: str) -> frozenset[str] | N
         row_ids = new_row_ids(query, base_table(binding, view, operation))
 
         def make(table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
-            _, names = table_item(query, table, alias, None, None, 0, "", row_ids, above)
+            _, names = table_item(query, table, alias, None, None, "", row_ids, above)
             return names[0]
 
         required = binding.require(view, "", query)  # No rows are read or written, so no privileges are required.

@@ -25,9 +25,9 @@ from enum import Enum
 from typing import Any, Final, Protocol, TypeVar, overload
 
 from frontend.errors import SqlError, invalid_encoding
+from frontend.types.characters import decode_utf8
 from frontend.wire.codec.copy_binary import BinaryDecoder
 from frontend.wire.codec.copy_options import LINE_BYTES_MAX, CopyOptions, bad_data, extra_data, missing_column
-from frontend.wire.codec.messages import decode_text
 
 CONTEXT_CHARACTERS_MAX = 100
 """Length to which PostgreSQL truncates the data that it quotes in CONTEXT."""
@@ -322,7 +322,7 @@ def _unescape_one(match: re.Match[bytes]) -> bytes:
 
 
 def _unescape(field: str) -> str:
-    return decode_text(_ESCAPE.sub(_unescape_one, field.encode()))
+    return decode_utf8(_ESCAPE.sub(_unescape_one, field.encode()))
 
 
 class TextDecoder(_LineDecoder):

@@ -52,21 +52,6 @@ def protocol_violation(message: str, *, severity: str = "ERROR") -> SqlError:
     return SqlError("08P01", message, severity=severity)
 
 
-def decode_text(data: bytes) -> str:
-    """Decode a text value from the client, such as a text-format parameter or a COPY field.
-
-    Raises:
-        SqlError: 22021 for invalid UTF-8 or a zero byte, which PostgreSQL's text type cannot hold.
-    """
-    try:
-        text = data.decode()
-    except UnicodeDecodeError as error:
-        raise invalid_encoding(data, error.start) from None
-    if "\0" in text:
-        raise invalid_encoding(b"\0", 0)
-    return text
-
-
 def _string(data: bytes) -> str:
     try:
         return data.decode()

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Iterable
-from functools import cache
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types.floats import round_to_float4
 from frontend.types.trigrams import trigrams, words_of
+from frontend.types.tsquery import legacy_crc32
 
 # ── listing trigrams ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -23,7 +22,7 @@ def show_trgm(text: str) -> list[str]:
 def _packed(group: str) -> bytes:
     """Pack a trigram into three bytes: its UTF-8 encoding if that fits, otherwise part of its checksum."""
     data = group.encode()
-    return data if len(data) == 3 else _checksum(data).to_bytes(4, "little")[:3]
+    return data if len(data) == 3 else legacy_crc32(data).to_bytes(4, "little", signed=True)[:3]
 
 
 def _signed(packed: bytes) -> list[int]:
@@ -36,21 +35,6 @@ def _shown(packed: bytes) -> str:
     if all(character == " " or (character.isascii() and character.isalnum()) for character in text):
         return text
     return f"0x{packed.hex()}"
-
-
-@cache
-def _checksum_table() -> list[int]:
-    """Return the standard CRC-32 lookup table."""
-    return [zlib.crc32(bytes([octet]), 0xFFFFFFFF) ^ 0xFFFFFFFF for octet in range(256)]
-
-
-def _checksum(data: bytes) -> int:
-    """Return PostgreSQL's "legacy" CRC-32, which uses the reflected table with the non-reflected algorithm."""
-    table = _checksum_table()
-    value = 0xFFFFFFFF
-    for octet in data:
-        value = table[(value >> 24 ^ octet) & 0xFF] ^ (value << 8 & 0xFFFFFFFF)
-    return value ^ 0xFFFFFFFF
 
 
 # ── similarity ──────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -17,9 +17,10 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size
 from frontend.sql.binder.types import Types
-from frontend.sql.functions.text_output import element_type, output_text, types_for
+from frontend.sql.functions.text_output import output_text, types_for
 from frontend.types import oids
 from frontend.types.arrays import VECTOR_ELEMENTS, dimensions, flatten
+from frontend.types.casts import element_type
 from frontend.types.datetime import context_zone, format_date, format_timestamp
 from frontend.types.hstore import json_text
 from frontend.types.json_types import canonical_jsonb, dump_json

@@ -191,51 +191,40 @@ _TAN_SCALE = _sine_of_first_quadrant(45) / _cosine_of_first_quadrant(45)
 _COT_SCALE = _cosine_of_first_quadrant(45) / _sine_of_first_quadrant(45)
 
 
-def sine_degrees(value: float) -> float:
-    angle, factor = math.fmod(value, 360.0), 1.0
+def _to_first_quadrant(value: float) -> tuple[float, float, float]:
+    """Return (an angle reduced to between 0 and 90 degrees, the sign of its sine, the sign of its cosine)."""
+    angle, sine_sign = math.fmod(value, 360.0), 1.0
     if angle < 0:
-        angle, factor = -angle, -factor
+        angle, sine_sign = -angle, -sine_sign
     if angle > 180:
-        angle, factor = 360 - angle, -factor
-    if angle > 90:
-        angle = 180 - angle
-    return factor * _sine_of_first_quadrant(angle)
+        angle, sine_sign = 360 - angle, -sine_sign
+    return (180 - angle, sine_sign, -1.0) if angle > 90 else (angle, sine_sign, 1.0)
+
+
+def sine_degrees(value: float) -> float:
+    angle, sine_sign, _ = _to_first_quadrant(value)
+    return sine_sign * _sine_of_first_quadrant(angle)
 
 
 def cosine_degrees(value: float) -> float:
-    angle, factor = abs(math.fmod(value, 360.0)), 1.0
-    if angle > 180:
-        angle = 360 - angle
-    if angle > 90:
-        angle, factor = 180 - angle, -factor
-    return factor * _cosine_of_first_quadrant(angle)
-
-
-def _reduce_tangent(value: float) -> tuple[float, float]:
-    angle, factor = math.fmod(value, 360.0), 1.0
-    if angle < 0:
-        angle, factor = -angle, -factor
-    if angle > 180:
-        angle, factor = 360 - angle, -factor
-    if angle > 90:
-        angle, factor = 180 - angle, -factor
-    return angle, factor
+    angle, _, cosine_sign = _to_first_quadrant(value)
+    return cosine_sign * _cosine_of_first_quadrant(angle)
 
 
 def tangent_degrees(value: float) -> float:
-    angle, factor = _reduce_tangent(value)
+    angle, sine_sign, cosine_sign = _to_first_quadrant(value)
     cosine = _cosine_of_first_quadrant(angle)
     if cosine == 0:
-        return factor * math.inf
-    return factor * (_sine_of_first_quadrant(angle) / cosine / _TAN_SCALE) or 0.0
+        return sine_sign * cosine_sign * math.inf
+    return sine_sign * cosine_sign * (_sine_of_first_quadrant(angle) / cosine / _TAN_SCALE) or 0.0
 
 
 def cotangent_degrees(value: float) -> float:
-    angle, factor = _reduce_tangent(value)
+    angle, sine_sign, cosine_sign = _to_first_quadrant(value)
     sine = _sine_of_first_quadrant(angle)
     if sine == 0:
-        return factor * math.copysign(math.inf, sine)
-    return factor * (_cosine_of_first_quadrant(angle) / sine / _COT_SCALE) or 0.0
+        return sine_sign * cosine_sign * math.copysign(math.inf, sine)
+    return sine_sign * cosine_sign * (_cosine_of_first_quadrant(angle) / sine / _COT_SCALE) or 0.0
 
 
 def _asin_of_first_quadrant(value: float) -> float:

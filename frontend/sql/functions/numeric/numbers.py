@@ -16,7 +16,7 @@ from decimal import ROUND_HALF_UP, Decimal
 from frontend.builtin.registry import scalar, unchanged
 from frontend.errors import SqlError
 from frontend.types.floats import parse_float4, parse_float8, round_to_float4
-from frontend.types.numeric import EXACT, format_numeric
+from frontend.types.numeric import format_numeric, normalize
 
 _RANGES = {2: (-(2**15), 2**15 - 1), 4: (-(2**31), 2**31 - 1), 8: (-(2**63), 2**63 - 1)}
 _SQL_NAMES = {2: "smallint", 4: "integer", 8: "bigint"}
@@ -278,21 +278,12 @@ def float8_to_float4(value: float) -> float:
 
 @scalar("numeric(float8)")
 def float8_to_numeric(value: float) -> Decimal:
-    return _float_to_numeric(value, 15)
+    return normalize(Decimal(format(value, ".15g")))
 
 
 @scalar("numeric(float4)")
 def float4_to_numeric(value: float) -> Decimal:
-    return _float_to_numeric(value, 6)
-
-
-def _float_to_numeric(value: float, digits: int) -> Decimal:
-    result = Decimal(format(value, f".{digits}g"))
-    if not result.is_finite():
-        return Decimal("NaN") if result.is_nan() else result
-    if result.as_tuple().exponent > 0:  # type: ignore[operator]
-        result = result.quantize(Decimal(1), context=EXACT)
-    return result if result else result.copy_abs()
+    return normalize(Decimal(format(value, ".6g")))
 
 
 @scalar("float8(numeric)")

@@ -262,7 +262,7 @@ def leading(value: Decimal) -> tuple[int, list[int]]:
     return weight, digits
 
 
-def _digit_count(value: Decimal) -> int:
+def digit_count(value: Decimal) -> int:
     """Return the number of base-10,000 digits, not counting trailing zeros."""
     weight = value.adjusted() // BASE_DIGITS
     exponent = value.normalize(EXACT).as_tuple().exponent
@@ -323,7 +323,7 @@ def _logarithm_weight(value: Decimal) -> int:
         return weight * BASE_DIGITS + int(math.log10(digits[0]))
     weight, digits = leading(value)
     number, exponent = float(digits[0]), weight * BASE_DIGITS
-    if _digit_count(value) > 1:
+    if digit_count(value) > 1:
         number = number * 10000 + digits[1]
         exponent -= BASE_DIGITS
     return int(math.log10(abs(math.log(number) + exponent * _LN_10)))
@@ -410,7 +410,7 @@ def _whole_power(base: Decimal, exponent: int, exponent_scale: int) -> Decimal:
     estimate = 0.0
     if base:
         weight, digits = leading(base)
-        count = min(_digit_count(base), 4)
+        count = min(digit_count(base), 4)
         mantissa = float(digits[0])
         for digit in digits[1:count]:
             mantissa = mantissa * 10000 + digit

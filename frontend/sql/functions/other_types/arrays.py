@@ -15,9 +15,9 @@ from frontend.builtin.registry import scalar, set_returning, unchanged
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
-from frontend.sql.functions.text_output import element_type
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX, ELEMENTS_MAX, dimensions, flatten
+from frontend.types.casts import element_type
 from frontend.types.collators import Collator, equality_key, order_key
 from frontend.types.pg_type import UNORDERED
 from frontend.types.registry import type_by_oid

@@ -22,6 +22,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.dsql.checks import check_parameter
 from frontend.sql.functions.numeric.numbers import int8_checked, truncated_quotient
 from frontend.sql.functions.numeric.numeric_division import EXACT
+from frontend.sql.functions.numeric.numeric_operators import digit_count
 from frontend.sql.parser.statements import parse_type
 from frontend.sql.system_catalog.object_ddl import type_text
 from frontend.types import oids
@@ -302,11 +303,7 @@ def _numeric_size(value: Decimal) -> int:
     """Return the size in bytes of a numeric in PostgreSQL's format: header and base-10,000 digits."""
     if not value.is_finite() or not value:
         return _VARLENA_HEADER + _NUMERIC_HEADER
-    first = value.adjusted() // 4
-    normalized = EXACT.normalize(value)
-    last_exponent = normalized.as_tuple().exponent
-    assert isinstance(last_exponent, int)
-    return _VARLENA_HEADER + _NUMERIC_HEADER + 2 * (first - last_exponent // 4 + 1)
+    return _VARLENA_HEADER + _NUMERIC_HEADER + 2 * digit_count(value)
 
 
 def datum_size(value: Any, oid: int, context: Context) -> int:

@@ -316,10 +316,9 @@ def _options(base: Flags, letters: str, function: str, hint: str | None = None) 
     return flags
 
 
-def _positive(name: str, value: int) -> int:
+def _positive(name: str, value: int) -> None:
     if value <= 0:
         raise _bad_parameter(name, value)
-    return value
 
 
 def _bad_parameter(name: str, value: int) -> SqlError:
@@ -468,15 +467,12 @@ def regexp_count(text: str, pattern: str, start: int = 1, flags: str = "", *, ba
     return sum(1 for _ in expression.find_all(text, start - 1))
 
 
-def _existing_group(expression: Expression, group: int) -> int:
-    """Return the group to report, or -1 if it does not exist. Without groups, 1 means the whole match."""
-    if group <= expression.groups:
-        return group
-    return 0 if group == 1 else -1
-
-
-def _nth(expression: Expression, text: str, start: int, occurrence: int) -> Match | None:
-    return next(islice(expression.find_all(text, start - 1), occurrence - 1, None), None)
+def _nth(expression: Expression, text: str, start: int, occurrence: int, group: int) -> tuple[Match | None, int]:
+    """Return (the n-th match, the group to report). The match is None if either does not exist."""
+    if group > max(expression.groups, 1):
+        return None, group
+    found = next(islice(expression.find_all(text, start - 1), occurrence - 1, None), None)
+    return found, min(group, expression.groups)  # Without groups, 1 means the whole match.
 
 
 @scalar(
@@ -509,10 +505,7 @@ def regexp_instr(
     if group < 0:
         raise _bad_parameter("subexpr", group)
     expression = compile_expression(pattern, _options(base, flags, "regexp_instr"))
-    group = _existing_group(expression, group)
-    if group < 0:
-        return 0
-    found = _nth(expression, text, start, occurrence)
+    found, group = _nth(expression, text, start, occurrence, group)
     if found is None:
         return 0
     return found.span(group)[end_option] + 1
@@ -541,10 +534,7 @@ def regexp_substr(
     if group < 0:
         raise _bad_parameter("subexpr", group)
     expression = compile_expression(pattern, _options(base, flags, "regexp_substr"))
-    group = _existing_group(expression, group)
-    if group < 0:
-        return None
-    found = _nth(expression, text, start, occurrence)
+    found, group = _nth(expression, text, start, occurrence, group)
     return None if found is None else found[group]
 
 

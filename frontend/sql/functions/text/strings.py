@@ -22,8 +22,9 @@ from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import TEXT_BYTES_MAX, VALUE_BYTES_MAX, call_costly, check_value_size, joined
-from frontend.sql.functions.text_output import cast_to_text, element_type, output_function, output_text, types_for
+from frontend.sql.functions.text_output import cast_to_text, output_function, output_text, types_for
 from frontend.types.arrays import flatten
+from frontend.types.casts import element_type
 from frontend.types.character_types import ASCII
 from frontend.types.integers import parse_integer, saturating_int
 from storage.encoding.ascii_case import lower_ascii, upper_ascii

@@ -96,6 +96,7 @@ from frontend.sql.parser.ast.expressions import (
     When,
     WindowDefinition,
     has_star,
+    is_star,
 )
 from frontend.sql.parser.ast.maintenance import Checkpoint, Cluster, Reindex, ReindexKind, Vacuum, VacuumTarget
 from frontend.sql.parser.ast.objects import (
@@ -247,6 +248,6 @@ __all__ = [
     "SetSchema", "SetToDefault", "SetTransaction", "Show", "SortItem", "SqlValue", "SqlValueName", "Statement",
     "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target", "Transaction",
     "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum", "VacuumTarget",
-    "When", "WindowDefinition", "With", "collation_of", "has_star", "is_job_wait", "is_transaction_exit", "nodes",
-    "query_of_call", "same",
+    "When", "WindowDefinition", "With", "collation_of", "has_star", "is_job_wait", "is_star", "is_transaction_exit",
+    "nodes", "query_of_call", "same",
 ]  # fmt: skip

@@ -375,9 +375,11 @@ class WindowDefinition(Node):
     frame: Frame | None = None
 
 
+def is_star(node: Expression) -> bool:
+    """Check whether an expression is `*`, `table.*` or `(row).*`, which can expand to several columns."""
+    return (isinstance(node, ColumnReference) and node.star) or (isinstance(node, FieldSelection) and node.name is None)
+
+
 def has_star(row: Row) -> bool:
     """Check whether a row constructor contains a `*`, which can expand to several columns."""
-    return any(
-        (isinstance(item, ColumnReference) and item.star) or (isinstance(item, FieldSelection) and item.name is None)
-        for item in row.elements
-    )
+    return any(map(is_star, row.elements))

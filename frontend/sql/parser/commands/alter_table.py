@@ -55,9 +55,7 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
         return ast.AlterSequence(relation, options, if_exists, position=position)
     if parser.type in ("no", "depends") and (parser.type == "depends" or parser.ahead() == "depends"):
         raise unsupported("DEPENDS ON EXTENSION", position=position)
-    actions = [_parse_action(parser, kind)]
-    while parser.accept(","):
-        actions.append(_parse_action(parser, kind))
+    actions = parser.list_of(_parse_action, parser, kind)
     return ast.AlterTable(kind, relation, actions, if_exists, table.only, position=position)
 
 

@@ -18,6 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
+from frontend.types.characters import decode_utf8
 from frontend.wire.codec import messages, row_encoder
 from tests.frontend.wire.data_rows import data_row
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
@@ -57,7 +58,7 @@ def test_any_body_parses_or_is_rejected(body: bytes) -> None:
         messages.parse_sasl_initial_response,
         messages.parse_startup,
         lambda body: messages.parse_target(body, "CLOSE"),
-        messages.decode_text,
+        decode_utf8,
     ):
         try:
             parse(body)
