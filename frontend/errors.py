@@ -74,6 +74,18 @@ class SqlError(BorealError):
         return Exception.__new__, (type(self), self.message), vars(self)
 
 
+class Interrupted(BaseException):
+    """Carries an error that only a rollback may catch.
+
+    Either the statement was canceled or timed out while it was preempted, or a routine failed after a write or a call
+    of a definer. It is not an Exception, because the planner, COPY and others treat errors as results.
+    """
+
+    def __init__(self, error: SqlError) -> None:
+        super().__init__(str(error))
+        self.error = error
+
+
 def truncated(text: str, characters_max: int = 1000) -> str:
     """Shorten a text that is stored or logged. An error message can quote a value of any size."""
     rest = len(text) - characters_max

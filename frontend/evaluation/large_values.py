@@ -32,14 +32,13 @@ import io
 import pickle
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from contextvars import ContextVar
 from decimal import Decimal
 from functools import lru_cache, partial
 from types import FrameType
 from typing import Any, Protocol, TypeVar, cast
 
 from frontend.errors import SqlError
+from frontend.evaluation.safepoints import ROUTINE_STEPS, WITH_FALLBACK
 
 Result = TypeVar("Result")
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -85,7 +84,6 @@ class Workers(Protocol):
 _bytes_max = sys.maxsize
 _held_bytes_max = NON_OFFLOADABLE_BYTES_MAX
 _workers: Workers | None = None
-_raises_if_too_large: ContextVar[bool] = ContextVar("_raises_if_too_large", default=False)
 
 
 class ValueTooLarge(BaseException):
@@ -129,7 +127,7 @@ def check_value_size(size_bytes: int) -> None:
 
     Raises:
         BaseException: `Offloaded` if the statement continues in a forked worker. `ValueTooLarge` if there are no
-            workers, or if the statement cannot be offloaded inside `raising_if_too_large`.
+            workers, or if the statement cannot be offloaded inside a `WITH_FALLBACK` function.
         SqlError: 54000 above 1 GB, or above `NON_OFFLOADABLE_BYTES_MAX` if the statement cannot be offloaded.
     """
     if size_bytes > TEXT_BYTES_MAX or (size_bytes > _bytes_max and _stays(size_bytes) and size_bytes > _held_bytes_max):
@@ -230,8 +228,11 @@ def _stays(size_bytes: int) -> bool:
     if _workers is None:
         raise ValueTooLarge(size_bytes)
     _workers.offload(sys._getframe(1))
-    if size_bytes > _bytes_max and _raises_if_too_large.get():
-        raise ValueTooLarge(size_bytes)
+    frame: FrameType | None = sys._getframe(1)
+    while size_bytes > _bytes_max and frame is not None and id(frame.f_code) not in ROUTINE_STEPS:
+        if id(frame.f_code) in WITH_FALLBACK:
+            raise ValueTooLarge(size_bytes)
+        frame = frame.f_back
     return size_bytes > _bytes_max
 
 
@@ -259,19 +260,6 @@ class _PreemptibleInput(io.BytesIO):
 
     def read(self, size: int | None = -1, /) -> bytes:
         return super().read(size)
-
-
-@contextmanager
-def raising_if_too_large() -> Iterator[None]:
-    """Within this context, raise `ValueTooLarge` for a large value if the statement cannot move to a forked worker.
-
-    The exception lets the caller fall back to another way of doing the work.
-    """
-    before = _raises_if_too_large.set(True)
-    try:
-        yield
-    finally:
-        _raises_if_too_large.reset(before)
 
 
 def enable_size_checks(workers: Workers | None = None, held_bytes_max: int = NON_OFFLOADABLE_BYTES_MAX) -> None:

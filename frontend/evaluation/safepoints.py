@@ -49,6 +49,9 @@ STATEMENT_METHODS = FunctionSet()
 OPTIONAL = FunctionSet()
 """Functions whose work is optional: they catch `ValueTooLarge` from everything they call, and skip the work."""
 
+WITH_FALLBACK = FunctionSet()
+"""Functions whose callers catch `ValueTooLarge` and use a worker instead. A routine is never abandoned for them."""
+
 PLANNING = FunctionSet()
 """Functions that parse statements or parameters, or build plans. Those that read the catalog take a `context`."""
 

@@ -38,7 +38,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeGuard, TypeVar
 
 from greenlet import getcurrent
 
-from frontend.errors import SqlError
+from frontend.errors import Interrupted, SqlError
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import UNMETERED, Meter
 from journal.errors import NodeFatal
@@ -77,18 +77,6 @@ Task = Generator[Signal, None, None]
 def is_sleep(signal: object) -> TypeGuard[float]:
     """Check whether a signal is a number of seconds."""
     return isinstance(signal, (float, int))
-
-
-class Interrupted(BaseException):
-    """Carries an error that only a rollback may catch.
-
-    Either the statement was canceled or timed out while it was preempted, or a routine failed after a write or a call
-    of a definer. It is not an Exception, because the planner, COPY and others treat errors as results.
-    """
-
-    def __init__(self, error: SqlError) -> None:
-        super().__init__(str(error))
-        self.error = error
 
 
 class _QueueEntry:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.access.privileges import may_reveal_values
-from frontend.errors import SqlError
+from frontend.errors import SqlError, truncated
 from frontend.evaluation.context import output_context
 from frontend.types.registry import type_by_oid
 from journal.event import Outcome, Verdict
@@ -27,8 +27,6 @@ OC001 = "schema has been updated by another transaction, please retry: (OC001)"
 
 OID_MAX = 0xFFFFFFFF
 """The largest OID. A larger dependency is an advisory lock ticket (`frontend.services.locks.cluster_locks`)."""
-
-KEY_CHARACTERS_MAX = 1000
 
 _NOT_WRITTEN = (b"", 0)
 
@@ -187,7 +185,7 @@ def _describe(lost: ConflictKey, key: bytes, context: Context) -> str:
         "null" if value is None else type_by_oid(table.columns[number - 1].type).output(value, context)
         for number, value in zip(columns, values, strict=True)
     ]
-    return f'table "{table.name}", key ({names})=({", ".join(texts)[:KEY_CHARACTERS_MAX]})'
+    return f'table "{table.name}", key ({names})=({truncated(", ".join(texts))})'
 
 
 def _key_columns(table: Table, index: Index | None) -> tuple[int, ...]:

@@ -161,6 +161,11 @@ class TemporaryObjects:
             self._pending = None
         return True
 
+    def discard(self) -> list[dict[bytes, Any]]:
+        """Forget what `take` has kept, because the COMMIT has failed. Return its writes, for the caller to free."""
+        written, self._written, self._pending, self._has_definitions = self._written, [], None, False
+        return written
+
     def finish_commit(self, catalog: Catalog) -> list[dict[bytes, Any]]:
         """Apply the transaction's temporary DDL and ON COMMIT DROP, after all of its rows have been stored.
 

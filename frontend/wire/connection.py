@@ -31,7 +31,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final, cast
 
-from frontend.errors import SqlError, invalid_encoding
+from frontend.errors import Interrupted, SqlError, invalid_encoding
 from frontend.evaluation.strong_reads import SHARED_SECONDS, LocalReads, StrongReads
 from frontend.types.encodings import Recoder, recoder_for
 from frontend.wire.cancellation import CancelRegistry
@@ -181,7 +181,7 @@ class PostgresConnection(asyncio.Protocol):
         try:
             self.session = factory(self)
             self._reads = self.session.reads
-        except Exception as error:
+        except (Exception, Interrupted) as error:
             self._fail(error)
         self._dispatching = False
         if not self._blocked & SUSPENDED:
@@ -421,7 +421,7 @@ class PostgresConnection(asyncio.Protocol):
                     self._output.append(reply)
                 if not self._blocked & SUSPENDED:
                     self._complete_if_done()
-        except Exception as error:
+        except (Exception, Interrupted) as error:
             self._fail(error)
             self._complete_if_done()
         finally:
@@ -626,7 +626,7 @@ class PostgresConnection(asyncio.Protocol):
                         continue
                     else:
                         self._dispatch_rare(kind, data[start:end])
-                except Exception as error:
+                except (Exception, Interrupted) as error:
                     self._fail(error)
                 self._complete_if_done()
         finally:
@@ -753,7 +753,7 @@ class PostgresConnection(asyncio.Protocol):
                 session.copy_fail(messages.parse_string(body))
             elif kind not in (_H, _S):
                 raise messages.protocol_violation(f"unexpected message type 0x{kind:02X} during COPY from stdin")
-        except Exception as error:
+        except (Exception, Interrupted) as error:
             self._fail(error)
         self._complete_if_done()
 
@@ -779,10 +779,9 @@ class PostgresConnection(asyncio.Protocol):
             if self._blocked & DRAINING and status == "I":
                 self.terminate(messages.admin_shutdown())
 
-    def _fail(self, error: Exception) -> None:
+    def _fail(self, error: Exception | Interrupted) -> None:
         """Report an error to the client. No other method does this, or starts skipping to the next Sync."""
-        if not isinstance(error, SqlError):
-            error = as_sql_error(error, self.startup.process_id)
+        error = as_sql_error(error, self.startup.process_id)
         self._mode = self._usual_mode
         if error.severity != "ERROR" or self._command == START:
             self.terminate(error)

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import logging
 
-from frontend.errors import SqlError, invalid_encoding
+from frontend.errors import Interrupted, SqlError, invalid_encoding
 from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)
 
 
-def as_sql_error(error: Exception, process_id: int) -> SqlError:
+def as_sql_error(error: BaseException, process_id: int) -> SqlError:
     """Convert an exception to the SqlError that the client receives. An unexpected one is logged and becomes XX000.
 
     A `BorealError` that is not marked `deterministic` is re-raised instead, which stops the node.
     """
+    if isinstance(error, SqlError):
+        return error
+    if isinstance(error, Interrupted):
+        return error.error
     if isinstance(error, BorealError):
         if not error.deterministic:
             raise error  # reaches the event loop's exception handler, which stops the node

@@ -8,6 +8,7 @@ can set these timeouts with PostgreSQL's parameters.
 from __future__ import annotations
 
 import asyncio
+import logging
 import select
 import socket
 from collections.abc import Callable
@@ -49,12 +50,16 @@ def enable_keepalive(transport: asyncio.BaseTransport) -> None:
 def set_socket_option(transport: asyncio.BaseTransport, parameter: str, amount: int) -> None:
     """Apply tcp_keepalives_idle or _interval (seconds), tcp_keepalives_count, or tcp_user_timeout (milliseconds).
 
-    An `amount` of 0 selects the default. As in PostgreSQL, the parameter is ignored on a Unix socket.
+    An `amount` of 0 selects the default. As in PostgreSQL, the parameter is ignored on a Unix socket, and a value that
+    the kernel refuses is only logged. A rollback calls this function, so it must not fail.
     """
     connected = _tcp_socket(transport)
     option = _OPTIONS[parameter]
     if connected is not None and option is not None:
-        connected.setsockopt(socket.IPPROTO_TCP, option, amount or DEFAULTS[parameter])
+        try:
+            connected.setsockopt(socket.IPPROTO_TCP, option, amount or DEFAULTS[parameter])
+        except (OSError, ValueError) as error:  # ValueError: the socket is closed.
+            logging.getLogger(__name__).info("could not set %s to %d: %s", parameter, amount, error)
 
 
 def has_hung_up(transport: asyncio.BaseTransport) -> bool:

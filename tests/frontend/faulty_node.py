@@ -19,9 +19,8 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
-from frontend.errors import SqlError
+from frontend.errors import Interrupted, SqlError
 from frontend.offload.interruptible import offloadable_session
-from frontend.offload.tasks import Interrupted
 from frontend.offload.watchdog import task_to_preempt
 from frontend.sql.routines.bodies import compile_routine
 

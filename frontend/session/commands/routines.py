@@ -28,10 +28,10 @@ from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from frontend.builtin.lookup import is_redefined
-from frontend.errors import SqlError, unsupported
+from frontend.errors import Interrupted, SqlError, unsupported
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
-from frontend.offload.tasks import TICK, WRITABLE, Interrupted, Signal, read_error
+from frontend.offload.tasks import TICK, WRITABLE, Signal, read_error
 from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, text_bytes
 from frontend.session.commands.audit import note_error
 from frontend.session.state.clock import postgres_now

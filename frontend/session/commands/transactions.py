@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 
-from frontend.errors import SqlError, unsupported
-from frontend.offload.tasks import TICK, Interrupted, Signal
+from frontend.errors import Interrupted, SqlError, unsupported
+from frontend.offload.tasks import TICK, Signal
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED, IMPLICIT
 from frontend.session.state.transaction_modes import MODES

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from functools import partial
 
-from frontend.errors import SqlError
+from frontend.errors import Interrupted, SqlError
 from frontend.offload.interruptible import Work
-from frontend.offload.tasks import Interrupted, Signal
+from frontend.offload.tasks import Signal
 from frontend.services.plans.plan_cache import Arguments, PlannedStatement
 from frontend.session.commands import copy, dispatch
 from frontend.session.commands.results import stream

@@ -20,6 +20,7 @@ Guarded by tests/frontend/bench_statements.py, tests/frontend/bench_transactions
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack
 from functools import partial
 from operator import attrgetter
 from struct import error as StructError
@@ -27,8 +28,8 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import ValueTooLarge, raising_if_too_large
-from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS, SUSPENDABLE
+from frontend.evaluation.large_values import ValueTooLarge
+from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS, SUSPENDABLE, WITH_FALLBACK
 from frontend.offload.interruptible import offloaded_to
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
@@ -487,14 +488,13 @@ class Session(Client):
         self.connection.send(messages.PARSE_COMPLETE)
 
     def _parse_in_slices(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal, None, None]:
-        def parse() -> None:
-            with raising_if_too_large():  # not around the whole task, because other sessions run between its slices
-                self._parse(name, sql, parameter_types)
-
         try:
-            yield from self._in_slices(parse)
+            yield from self._in_slices(partial(self._parse_short, name, sql, parameter_types))
         except ValueTooLarge:
             yield from self._parse_long(name, sql, parameter_types)
+
+    def _parse_short(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
+        self._parse(name, sql, parameter_types)  # Under this frame, a large value raises `ValueTooLarge`.
 
     def _parse_long(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal, None, None]:
         if (yield from large_statements.prepare(self, name, sql, parameter_types)):
@@ -929,18 +929,20 @@ class Session(Client):
 
     def connection_lost(self) -> None:
         """Roll back and release all resources. The journal still decides a proposal that is pending."""
-        self.tasks.abandon()
-        self.limits.close()
-        self.slots.end_temporary()
-        self.inbox.close()
-        self.locks.close()
-        self.portals.close_all()
-        self._prepared.clear()
-        self.block.abandon()
-        self.services.sessions.open.discard(self)
-        self.services.usage.close(self.meter)
+        with ExitStack() as steps:  # They run from last to first, and a failure of one does not skip the others.
+            steps.callback(self.services.usage.close, self.meter)
+            steps.callback(self.services.sessions.open.discard, self)
+            steps.callback(self.block.abandon)
+            steps.callback(self._prepared.clear)
+            steps.callback(self.portals.close_all)
+            steps.callback(self.locks.close)
+            steps.callback(self.inbox.close)
+            steps.callback(self.slots.end_temporary)
+            steps.callback(self.limits.close)
+            self.tasks.abandon()
 
 
 INLINE_EXECUTORS.add(Session._answer)
 INLINE_ENTRY_POINTS.add(Session.run_extended_batch, Session._query_inline, Session._execute_inline)
 SUSPENDABLE.add(Session._in_slices)
+WITH_FALLBACK.add(Session._parse_short)

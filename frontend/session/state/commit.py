@@ -197,12 +197,10 @@ class SessionCommit:
 
     def _rejected(self, error: SqlError | None, failure: BaseException | None) -> None:
         """Report a failed COMMIT, even if building its error has failed too. Only that releases its locks."""
-        if isinstance(failure, SqlError):
-            error = failure
-        elif isinstance(failure, Exception):
+        if self._block.transaction is not None:
+            self._block.transaction.proposed = False  # A connection that is closing must not wait for the verdict.
+        if failure is not None:
             error = as_sql_error(failure, self._block.session.context.backend_pid)
-        elif failure is not None:
-            raise failure
         assert self._done is not None
         self._done(error)
 

@@ -6,9 +6,8 @@ from collections.abc import Generator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import SqlError
+from frontend.errors import Interrupted, SqlError
 from frontend.evaluation.safepoints import SUSPENDABLE
-from frontend.offload.tasks import Interrupted
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict, MustRetry

@@ -13,8 +13,8 @@ from functools import partial
 from sys import getsizeof
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import SqlError
-from frontend.offload.tasks import TICK, Interrupted, Signal
+from frontend.errors import Interrupted, SqlError
+from frontend.offload.tasks import TICK, Signal
 from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
 from frontend.sql.executor.state import size_of
 

@@ -23,11 +23,11 @@ from time import perf_counter, thread_time
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Literal
 
-from frontend.errors import SqlError
+from frontend.errors import Interrupted, SqlError
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS
 from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
-from frontend.offload.tasks import PARK, TICK, Interrupted
+from frontend.offload.tasks import PARK, TICK
 from frontend.session.state.retry import is_region_conflict
 from frontend.sql.compiler.triggers import NO_ACTION, Event
 from frontend.sql.executor.state import ExecutionState

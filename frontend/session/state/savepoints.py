@@ -93,7 +93,8 @@ class Savepoints:
         Raises:
             SqlError: 3B001 if the savepoint does not exist.
         """
-        writes = self.stack[self._find(name)].writes
+        del self.stack[self._find(name) + 1 :]  # After an interruption, they would keep half of the undone work.
+        writes = self.stack[-1].writes
         transaction = self._block.transaction
         if transaction is None:
             return

@@ -425,8 +425,8 @@ class TransactionBlock:
             else:
                 self.counts.rolled_back += 1
             self.meter.end_transaction()
-        if self.temporary is not None and committed:
-            free_temporary_rows(self.temporary.finish_commit(self.catalog))
+        if self.temporary is not None:
+            free_temporary_rows(self.temporary.finish_commit(self.catalog) if committed else self.temporary.discard())
         transaction, self.transaction = self.transaction, None
         if transaction is not None:
             if transaction.locked_keys:

@@ -1,0 +1,116 @@
+"""Goal: no cancel, disconnect or failed COMMIT leaves half of some work or a lock behind, or stops the node."""
+
+from __future__ import annotations
+
+import socket
+import struct
+import time
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import errors
+
+from tests.server import Server
+
+Connection = psycopg.Connection[Any]
+
+SCHEMA = """
+DROP SCHEMA IF EXISTS cleanup CASCADE; CREATE SCHEMA cleanup; SET lock_timeout = '60s';
+CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0), (2, 0);
+CREATE FUNCTION run(sql text) RETURNS bool LANGUAGE plpgsql AS 'BEGIN EXECUTE sql; RETURN true; END';
+CREATE DOMAIN code AS text CHECK (run(VALUE))
+"""
+
+
+def connect(server: Server) -> Connection:
+    return psycopg.connect(server.dsn, autocommit=True, sslmode="disable", options="-c search_path=cleanup")
+
+
+@pytest.fixture
+def db(boreal: Server) -> Iterator[Connection]:
+    with connect(boreal) as connection:
+        connection.execute(SCHEMA)
+        yield connection
+        connection.execute("DROP SCHEMA cleanup CASCADE")
+
+
+@pytest.fixture
+def other(boreal: Server, db: Connection) -> Iterator[Connection]:
+    with closing(connect(boreal)) as connection:
+        yield connection
+
+
+def send(connection: Connection, *messages: bytes) -> socket.socket:
+    """Send messages, each given as its type and body, in one packet."""
+    raw = socket.fromfd(connection.fileno(), socket.AF_INET, socket.SOCK_STREAM)
+    raw.settimeout(60)
+    raw.sendall(b"".join([each[:1] + struct.pack("!I", len(each) + 3) + each[1:] for each in messages]))
+    return raw
+
+
+def test_cancel_in_a_bind_behind_a_commit(db: Connection, other: Connection) -> None:
+    db.execute(
+        "CREATE FUNCTION f(i int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN IF i = 1 THEN "
+        "PERFORM pg_cancel_backend(pg_backend_pid()); END IF; RETURN true; END'; CREATE DOMAIN d int CHECK (f(VALUE))"
+    )
+    with pytest.raises(errors.QueryCanceled):
+        other.execute("SELECT f(1)")
+    other.pgconn.prepare(b"p", b"SELECT $1::d[]")
+    other.pgconn.exec_prepared(b"p", [b"{0}"])
+    with send(other, b"QNOTIFY x\0", b"B\0p\0\0\0\0\1\0\0\0\3{1}\0\0", b"S") as raw:
+        received = b""
+        while b"C57014" not in received:
+            received += (data := raw.recv(1000))
+            assert data
+
+
+def test_a_large_value_does_not_stop_a_routine_in_parse(db: Connection) -> None:
+    db.execute("BEGIN; SELECT 1")
+    body = "UPDATE t SET v = 1 WHERE k = 1; SELECT repeat(k::text, 3000000) FROM t; UPDATE t SET v = -1 WHERE k = 2"
+    assert not db.pgconn.prepare(b"", f"""SELECT '{{"{body}"}}'::code[]""".encode()).error_message
+    db.execute("COMMIT")
+    assert db.execute("SELECT sum(v), max(v) > 0 FROM t").fetchall() == [(0, True)]
+
+
+def test_an_interrupted_rollback_removes_later_savepoints(other: Connection) -> None:
+    other.execute("BEGIN; SAVEPOINT a; INSERT INTO t SELECT generate_series(3, 30000); SAVEPOINT b")
+    with suppress(errors.QueryCanceled):
+        other.execute("SET statement_timeout = 1")
+    with suppress(errors.QueryCanceled):
+        other.execute("ROLLBACK TO a")
+    with suppress(errors.InvalidSavepointSpecification):
+        other.execute("ROLLBACK TO b")
+    other.execute("COMMIT")
+    assert other.execute("SELECT count(*) FROM t").fetchall() in ([(2,)], [(30000,)])
+
+
+def test_disconnect_during_a_rejected_commit(boreal: Server, db: Connection) -> None:
+    for attempt in range(60):
+        with closing(connect(boreal)) as loser:
+            loser.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; UPDATE t SET v = 1")
+            db.execute("UPDATE t SET v = 2")
+            with send(loser, b"QCOMMIT\0") as raw:
+                time.sleep(attempt * 2e-5)
+                raw.shutdown(socket.SHUT_RDWR)
+
+
+def test_socket_options_cannot_fail_a_cleanup(db: Connection, other: Connection) -> None:
+    other.execute("SET tcp_keepalives_count = 1000; SELECT pg_advisory_lock(45)")
+    other.execute("BEGIN; SET LOCAL tcp_keepalives_idle = 5; INSERT INTO t SELECT generate_series(3, 19000)")
+    with send(other, b"QCOMMIT\0") as raw:
+        raw.shutdown(socket.SHUT_RDWR)
+    db.execute("SELECT pg_advisory_xact_lock(45)")
+
+
+def test_temporary_rows_of_a_rejected_commit_are_gone(db: Connection, other: Connection) -> None:
+    other.execute("CREATE TEMP TABLE own (a int)")
+    other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO own VALUES (1); UPDATE t SET v = 1")
+    db.execute("UPDATE t SET v = 2")
+    with pytest.raises(errors.SerializationFailure):
+        other.execute("COMMIT")
+    other.execute("BEGIN")
+    other.execute("COMMIT")
+    assert other.execute("TABLE own").fetchall() == []
