@@ -41,6 +41,7 @@ from frontend.types.collators import Collator
 
 NODES_MAX = 20_000
 """The limit on a statement's size after DuckDB has expanded its macros."""
+CHARACTERS_PER_NODE = 100
 
 _ALL_ROWS = 2**61
 _JOINS = {
@@ -168,7 +169,8 @@ class Translator:
         size, waiting = 0, [(tree, 1)]
         while waiting:  # Subtrees are shared, so the text can be exponentially larger than the plan.
             node, copies = waiting.pop()
-            require((size := size + copies) <= NODES_MAX, "a statement of that size")
+            size += copies * (1 + len(node.this) // CHARACTERS_PER_NODE if isinstance(node, exp.Literal) else 1)
+            require(size <= NODES_MAX, "a statement of that size")
             copies *= 3 if isinstance(node, exp.Anonymous) and node.this in REPEATING else 1
             waiting += [(child, copies) for child in node.iter_expressions()]
         return tree.sql("duckdb")

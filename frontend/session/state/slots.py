@@ -45,6 +45,7 @@ class SessionSlots:
         self.context = context
         self._tasks = tasks
         self.temporary: list[str] = []
+        self.unread: dict[str, Slot] = {}  # Slots as they were before an undone attempt consumed their changes
 
     @property
     def slots(self) -> Slots:

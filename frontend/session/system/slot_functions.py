@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from frontend.access.memberships import is_superuser
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import Steps
@@ -109,6 +111,7 @@ class SlotFunctions:
             minimum = format_lsn(slot.confirmed_lsn)
             raise SqlError("55000", f"cannot advance replication slot to {format_lsn(wanted)}, minimum is {minimum}")
         yield from self._session.wait_for_verdict(partial(self._slots.move, slot, wanted, self._session.process_id))
+        self._session.unread.pop(name, None)
         self._client.context.audit("slot advanced", slot=name, lsn=format_lsn(wanted))
         return wanted
 
@@ -131,7 +134,7 @@ class SlotFunctions:
     ) -> Steps[list[ChangeRow]]:
         """Return the slot's next transactions in pgoutput format, one row per message.
 
-        If `consumes` is true, the slot advances past them.
+        If `consumes` is true, the slot advances past them. A retry of the statement reads them again nevertheless.
         """
         self._require_permission()
         slot = self._usable(name)
@@ -141,12 +144,19 @@ class SlotFunctions:
         end = yield from self._session.end()
         self._client.limits.refresh()
         self._client.context.audit("stream", slot=name)
-        reading = self._client.connection.loop.create_task(self._read(slot, end, upto_lsn, count_max or 0, output))
+        unread = self._session.unread
+        start = unread[name] if name in unread and unread[name].created_us == slot.created_us else slot
+        reading = self._client.connection.loop.create_task(self._read(start, end, upto_lsn, count_max or 0, output))
         yield from until_done(self._client.tasks, reading)
         try:
             rows, reached = reading.result()
         except (IndexError, HistoryRemoved) as error:
             raise removed(slot.confirmed_lsn, f"{error}.") from None
+        if consumes:
+            self._client.block.statement.restorers.setdefault(("slot", name), partial(unread.__setitem__, name, start))
+            unread.pop(name, None)
+            if reached < slot.confirmed_lsn:
+                unread[name] = replace(slot, confirmed_lsn=reached)
         if consumes and reached > slot.confirmed_lsn:
             yield from self._session.wait_for_verdict(
                 partial(self._slots.move, slot, reached, self._session.process_id)

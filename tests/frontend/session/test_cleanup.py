@@ -6,6 +6,7 @@ import socket
 import struct
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import Any
 
@@ -114,3 +115,21 @@ def test_temporary_rows_of_a_rejected_commit_are_gone(db: Connection, other: Con
     other.execute("BEGIN")
     other.execute("COMMIT")
     assert other.execute("TABLE own").fetchall() == []
+
+
+def test_a_retry_reads_consumed_changes_again(db: Connection, other: Connection) -> None:
+    db.execute("CREATE PUBLICATION cleanup FOR TABLE t WITH (publish = 'insert')")
+    other.execute("SELECT pg_create_logical_replication_slot('cleanup', 'pgoutput', true)")
+    db.execute("INSERT INTO t VALUES (3, 0)")
+    count = (
+        "SELECT count(*) FROM pg_logical_slot_get_binary_changes("
+        "'cleanup', NULL, NULL, 'proto_version', '1', 'publication_names', 'cleanup')"
+    )
+    with ThreadPoolExecutor() as pool, db.transaction():
+        db.execute("UPDATE t SET v = 1")
+        result = pool.submit(other.execute, f"UPDATE t SET v = n FROM ({count}) c (n) WHERE k = n - 3 RETURNING v")
+        while not (result.done() or db.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall()):
+            time.sleep(0.01)
+    assert result.result().fetchall() == [(4,)]  # Begin, Relation, Insert and Commit
+    assert other.execute(count).fetchall() == [(0,)]
+    other.execute("SELECT pg_drop_replication_slot('cleanup'); DROP PUBLICATION cleanup")
