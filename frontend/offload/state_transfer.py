@@ -146,11 +146,10 @@ class ForkBaseline:
             (key, write) for key, write in now.items() if before.get(key) is not write and write[1] != ROLLED_BACK
         )
         undo = islice(transaction.buffer.undo or (), self._undo_count, None)
-        while True:
-            piece = dict(islice(changed, PACKET_WRITES)), removed, list(islice(undo, PACKET_WRITES))
-            if not any(piece):
-                return
-            yield piece
+        while entries := list(islice(undo, PACKET_WRITES)):  # First, so that a merge that fails can be rolled back.
+            yield {}, [], entries
+        while (some := dict(islice(changed, PACKET_WRITES))) or removed:
+            yield some, removed, []
             removed = []
 
     def rest(self, session: OffloadSessionState) -> SessionChanges:

@@ -431,6 +431,7 @@ class Worker:
                     raise busy
                 elif kind == ipc.WRITES:
                     assert transaction is not None
+                    session.tasks.uninterruptible = True  # The rest follows without a wait.
                     transaction.buffer.take_writes(*value)
                     yield TICK
                 else:
@@ -438,6 +439,7 @@ class Worker:
                     rest.apply(session)
                     return result
         finally:
+            session.tasks.uninterruptible = False
             self.end()
 
     def end(self) -> None:

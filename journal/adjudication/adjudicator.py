@@ -37,9 +37,10 @@ Hot path: `judge`. tests/journal/bench_adjudicator.py measures its time, memory 
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import accumulate, chain
 from typing import NamedTuple, Protocol
 
 from journal.adjudication.conflict_keys import (
@@ -557,15 +558,16 @@ class Adjudicator:
         return self._find_range_conflict(ranges, self._recent.newest_first(snapshot))
 
     def _find_range_conflict(self, ranges: Sequence[tuple[bytes, bytes]], events: Iterable[Touched]) -> Verdict | None:
+        ordered = sorted(ranges)
+        lows, ends = [low for low, _ in ordered], [b"", *accumulate([high for _, high in ordered], max)]
+        # Only the relations of a bulk event are known, so it may have written to any range in them.
+        relations = [low[:RELATION_BYTES] for low in lows]
         for touched in events if ranges else ():
             for key, kind in zip(touched.keys, touched.kinds, strict=True):
                 if kind in _KINDS_OUTSIDE_RANGES:
                     continue
-                for low, high in ranges:
-                    # Only the relations of a bulk event are known, so it may have written to any range in them.
-                    inside = low[:RELATION_BYTES] <= key < high if len(key) == RELATION_BYTES else low <= key < high
-                    if inside:
-                        return Verdict(Outcome.CONFLICT, key=key, winner=touched.txid)
+                if key < ends[bisect_right(relations if len(key) == RELATION_BYTES else lows, key)]:
+                    return Verdict(Outcome.CONFLICT, key=key, winner=touched.txid)
         return None
 
     # ---- recording and pruning --------------------------------------------------------------------------------------

@@ -16,10 +16,22 @@ import msgspec
 
 from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, Adjudicator, StagedFragments, relations_of
 from journal.adjudication.conflict_keys import STRENGTH
-from journal.event import FIRST_TABLE, Fragment, Lock, Outcome, Proposal, Verdict, Write, decode_writes, encode_writes
+from journal.event import (
+    FIRST_TABLE,
+    Fragment,
+    Lock,
+    Outcome,
+    Proposal,
+    Verdict,
+    Write,
+    decode_writes,
+    encode_proposal,
+    encode_writes,
+)
 from journal.value_chunks import split_write
 
 _WRITE_OVERHEAD_BYTES = 12
+_HEADER_GROWTH_BYTES_MAX = 16  # for the number of fragments and the renewed snapshot
 _LOCKS_PER_FRAGMENT = 4096
 _STAGING_STEPS_MAX = 400
 _STAGING_STEP_SECONDS = 0.005
@@ -165,13 +177,23 @@ class LargeTransaction:
             if self._refused is None:
                 await self._send(pack(some), [])
         for start in range(0, len(pending), _LOCKS_PER_FRAGMENT):
-            if self._refused is None:
-                some_locks = pending[start : start + _LOCKS_PER_FRAGMENT]
+            as_writes = [(key, b"", kind) for key, kind in pending[start : start + _LOCKS_PER_FRAGMENT]]
+            for some in self._divided(as_writes):
+                if self._refused is not None:
+                    return False
+                some_locks = [(key, kind) for key, _, kind in some]
                 await self._send(pack([], some_locks), some_locks)
         return self._refused is None
 
     async def commit(self, header: Proposal) -> Verdict:
         """Submit the final proposal and return its verdict, which covers all fragments sent."""
+        room = self._replica.entry_bytes_max - _HEADER_GROWTH_BYTES_MAX
+        if len(encode_proposal(header)) > room:
+            locks, header = header.locks, msgspec.structs.replace(header, locks=[])
+            if len(encode_proposal(header)) > room:
+                reason = "the transaction's read set and dependencies do not fit into one journal entry"
+                self._refuse(Verdict(Outcome.TOO_LARGE, reason=reason))
+            await self.add([], locks)
         if self._system and self._keys_count > self._bulk_keys_max and self._refused is None:
             await self._send(PackedWrites(encode_writes([]), 0, 0, self._system), [], is_last=True)
         await self._until_staged()
@@ -226,6 +248,9 @@ class LargeTransaction:
         start = size = 0
         for place, (key, value, _) in enumerate(writes):
             cost = len(key) + len(value) + _WRITE_OVERHEAD_BYTES
+            if len(key) > bound and value:  # Every chunk would repeat it.
+                self._refuse(Verdict(Outcome.TOO_LARGE, reason=f"a key has more than {bound} bytes; index its hash"))
+                return
             if len(value) > bound // 2:
                 if size:
                     yield writes[start:place]

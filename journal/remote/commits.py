@@ -264,9 +264,6 @@ class _FragmentSender:
     async def submit(self, proposal: Proposal) -> Verdict:
         """Submit the transaction's proposal and wait for its verdict."""
         verdict, data = self._refusal, encode_proposal(proposal)
-        if verdict is None and len(data) > self.entry_bytes_max:
-            reason = "the transaction's read set and dependencies do not fit into one journal entry"
-            verdict = Verdict(Outcome.TOO_LARGE, reason=reason)
         if verdict is None:
             decided: asyncio.Future[Verdict] = result_of(
                 partial(self._commits.request, messages.PROPOSE, self._txid, data)

@@ -29,8 +29,6 @@ logger = logging.getLogger(__name__)
 _ELECTIONS = 2
 """Number of maximum election timeouts without a leader after which this node considers itself partitioned."""
 
-_FRAGMENTS_NUMBER_BYTES_MAX = 8
-
 
 class Proposer:
     """The entry point for the proposals of one replica, both local and forwarded."""
@@ -158,14 +156,6 @@ class Proposer:
 
     async def _propose_in_fragments(self, proposal: Proposal, callback: Callback) -> None:
         header = msgspec.structs.replace(proposal, writes=[], locks=[])
-        if len(encode_proposal(header)) > self._settings.entry_bytes_max - _FRAGMENTS_NUMBER_BYTES_MAX:
-            callback(
-                Verdict(
-                    Outcome.TOO_LARGE,
-                    reason="the transaction's read set and dependencies do not fit into one journal entry",
-                )
-            )
-            return
         large = self.begin_large(proposal.txid, proposal.snapshot)
         await large.add(proposal.writes, proposal.locks)
         callback(await large.commit(header))

@@ -123,6 +123,13 @@ def test_the_row_engine_runs_what_columns_cannot(session: Session, before: str, 
     assert on_rows(session, "select sum(n)::int from t", reason) == [(total,)]
 
 
+def test_repeated_large_literals_are_left_to_the_row_engine(session: Session) -> None:
+    case = f"case s || repeat('x', 100000) {'when s then 1 ' * 30} end"
+    assert on_rows(session, f"select count(case when id > 0 then 1 else {case} end) from t", "of that size") == [
+        (1000,)
+    ]
+
+
 def test_columns_are_used_again_when_a_nan_has_been_removed(session: Session) -> None:
     session.execute("alter table t alter n type numeric")
     on_columns(session, SUM)

@@ -34,8 +34,9 @@ from frontend.evaluation.safepoints import ROUTINE_STEPS
 from frontend.offload.tasks import TICK, WRITABLE, Signal, read_error
 from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, text_bytes
 from frontend.session.commands.audit import note_error
+from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.prepared import PreparedStatement
+from frontend.session.state.prepared import PreparedStatement, in_failed_transaction
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
 from frontend.session.state.transaction_modes import MODES
@@ -289,6 +290,8 @@ class SessionRoutines:
             return self._as_statement(partial(self._run, routine, body, arguments))
         depth = self.depth
         if not depth:
+            if self._block.state is FAILED:  # Bind and Describe can check a domain.
+                raise in_failed_transaction()
             self._stay_in_node()
             if optimizations.check_plans:
                 _require_no_inspection()
@@ -380,6 +383,7 @@ class SessionRoutines:
                 self._is_top = self._may_commit = False
 
         result: Value = yield from self._runner.execute(partial(_as_steps, attempt), is_compound=True)
+        self._client.portals.savepoint_released(len(block.savepoints))
         return result
 
     def atomically(self, query: Query, values: Values) -> Result:

@@ -125,6 +125,7 @@ def run(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     for _ in client.block.savepoints.prepare_rollback_to(name):
         yield TICK
     client.portals.rolled_back_to(client.block.savepoints.rollback_to(name))
+    client.block.move("rollback to")
     return "ROLLBACK"
 
 

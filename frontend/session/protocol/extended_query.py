@@ -42,7 +42,7 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
     planned = portal.planned
     if portal.failed or (portal.finished and not (planned.returns_rows if planned is not None else portal.tag)):
         raise SqlError("55000", f'portal "{portal.name}" cannot be run')
-    if node is not None and client.block.state is FAILED and not is_transaction_exit(node):
+    if client.block.state is FAILED and (node is None or not is_transaction_exit(node)):
         raise in_failed_transaction()
     simple_query.begin_statement(client)
     if planned is None:
@@ -57,7 +57,12 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
             yield from _complete(client, partial(_run_whole, client, portal))
             return
         if planned.writes:
-            yield from client.runner.execute(lambda: _gather(client, portal))
+            try:
+                yield from client.runner.execute(lambda: _gather(client, portal))
+            except (Exception, Interrupted):
+                portal.failed = True  # After ROLLBACK TO, the plan would continue without its first writes.
+                portal.close()
+                raise
         else:
             yield from client.throttle.wait()
             client.block.next_statement()

@@ -903,6 +903,7 @@ class Session(Client):
         self.copy_input = None
         self.replies.held_reply = b""
         self.slots.end_temporary()
+        self.slots.unread.clear()
         if self.block.fail():
             self.portals.transaction_failed()
             self.limits.idle()

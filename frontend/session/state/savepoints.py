@@ -125,7 +125,6 @@ class Savepoints:
         block.restore_draft(savepoint.draft)
         del self.stack[place + 1 :]
         self._modes.restore(savepoint.settings, savepoint.read_only)
-        block.move("rollback to")
         return place
 
     def abort_innermost(self) -> None:

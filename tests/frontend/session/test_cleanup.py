@@ -15,6 +15,7 @@ import pytest
 from psycopg import errors
 
 from tests.server import Server
+from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -50,6 +51,79 @@ def send(connection: Connection, *messages: bytes) -> socket.socket:
     raw.settimeout(60)
     raw.sendall(b"".join([each[:1] + struct.pack("!I", len(each) + 3) + each[1:] for each in messages]))
     return raw
+
+
+def exchange(connection: Connection, *messages: bytes) -> bytes:
+    """Send messages and a Sync, and return the replies up to the transaction status."""
+    with send(connection, *messages, b"S") as raw:
+        received = b""
+        while not received[:-1].endswith(b"Z\0\0\0\5"):
+            received += (data := raw.recv(1000))
+            assert data
+    return received
+
+
+def test_an_exception_handler_does_not_revive_a_failed_transaction(other: Connection) -> None:
+    other.execute(
+        "CREATE FUNCTION f() RETURNS bool STABLE LANGUAGE plpgsql AS 'BEGIN RAISE SQLSTATE ''22012''; "
+        "EXCEPTION WHEN others THEN RETURN true; END'; CREATE DOMAIN d int CHECK (f())"
+    )
+    other.pgconn.prepare(b"p", b"ROLLBACK", other.execute("SELECT 'd'::regtype::oid").fetchone())
+    with pytest.raises(errors.DivisionByZero):
+        other.execute("BEGIN; UPDATE t SET v = 1 / (k - 2)")
+    assert exchange(other, b"B\0p\0\0\0\0\1\0\0\0\0011\0\0").endswith(b"E")
+
+
+def test_a_canceled_portal_does_not_resume(other: Connection) -> None:
+    other.execute("BEGIN")
+    sql = b"WITH d AS (DELETE FROM t RETURNING k) SELECT pg_sleep(5 * k) FROM d"
+    other.pgconn.prepare(b"p", sql)
+    exchange(other, b"Bc\0p\0\0\0\0\0\0\0")
+    other.execute("SAVEPOINT a; SET statement_timeout = 200")
+    assert b"C57014" in exchange(other, b"Ec\0\0\0\0\1")
+    other.execute("ROLLBACK TO a")
+    assert b"C55000" in exchange(other, b"Ec\0\0\0\0\0")
+
+
+def test_a_cursor_of_do_survives_a_later_savepoint(other: Connection) -> None:
+    other.execute("BEGIN; DO $$DECLARE c refcursor = 'c'; BEGIN OPEN c FOR SELECT 1; END$$; SAVEPOINT a; ROLLBACK TO a")
+    assert other.execute("FETCH c").fetchall() == [(1,)]
+
+
+@soak
+def test_a_timeout_at_the_end_of_a_forked_worker_leaves_no_rows(other: Connection) -> None:
+    other.execute("INSERT INTO t SELECT generate_series(3, 3000); CREATE TABLE u (k int PRIMARY KEY)")
+    locked = "SELECT k FROM t WHERE (SELECT length(repeat(k::text, 3000000)) FROM t WHERE k = 1) > 0 FOR SHARE"
+    timeout_ms = 150.0
+    for _ in range(150):  # The timeout approaches the statement's duration.
+        other.execute("BEGIN; SAVEPOINT a")
+        try:
+            other.execute(
+                f"SET statement_timeout = {timeout_ms:.0f}; INSERT INTO u SELECT k FROM ({locked}) s ORDER BY -k;"
+                "RESET statement_timeout"
+            )
+            timeout_ms *= 0.93
+        except errors.QueryCanceled:
+            timeout_ms *= 1.04
+        other.execute("ROLLBACK TO a")
+        assert other.execute("SELECT count(*) FROM u").fetchall() == [(0,)]
+        other.execute("ROLLBACK")
+
+
+def test_very_many_locked_bytes_lose_no_lock_and_no_notification(db: Connection, other: Connection) -> None:
+    db.execute(
+        "CREATE TABLE p (k text PRIMARY KEY); CREATE TABLE c (k text REFERENCES p); LISTEN cleanup;"
+        "INSERT INTO p SELECT lpad(generate_series(1, 700)::text, 2000, '0')"
+    )
+    other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO c SELECT min(k) FROM p; TABLE p FOR KEY SHARE")
+    db.execute("DELETE FROM p WHERE k::int = 1")
+    with pytest.raises(errors.SerializationFailure):
+        other.execute("COMMIT")
+    for sql in ("TABLE p FOR UPDATE; UPDATE t SET v = 1", "INSERT INTO c TABLE p"):
+        other.execute(f"{sql}; NOTIFY cleanup")
+        assert len(list(db.notifies(timeout=60, stop_after=1))) == 1
+    with pytest.raises(errors.ProgramLimitExceeded):
+        other.execute("INSERT INTO p VALUES (repeat('x', 1100000))")
 
 
 def test_cancel_in_a_bind_behind_a_commit(db: Connection, other: Connection) -> None:
