@@ -57,6 +57,8 @@ PARTS = {
     **_shares("products", 2, Part(("tests/products",))),
     "simulation": Part(("tests/simulation",)),
     **_shares("journal-seeds", 5, Part(("tests/simulation/test_simulation.py::test_seeds",))),
+    "sql-seeds": Part(("tests/simulation/test_simulation.py::test_sql_seeds",)),
+    "region-seeds": Part(("tests/simulation/test_simulation.py::test_row_locks_of_a_region_survive_faults",)),
     "scale-out-seeds": Part(("tests/simulation/test_scale_out.py",)),
     "gateways-compat": Part(("tests/compat", "tests/metamorphic"), variable="SCALE_OUT"),
     "gateways-frontend": Part(("tests/frontend",), variable="SCALE_OUT"),

@@ -272,7 +272,8 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Record an uncaught exception as an error of the run, unless its process is dead."""
-        process = _process.get()
+        # A failed callback is reported outside its context.
+        process = context["handle"]._context.get(_process) if "handle" in context else _process.get()
         if not self._closed and (process is None or process.alive):
             name = "-" if process is None else process.name
             self.errors.append((name, str(context.get("message")), context.get("exception")))

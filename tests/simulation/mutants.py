@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 from unittest.mock import patch
 
@@ -390,8 +390,8 @@ def _see_nothing_coming(original: Callable[..., Any]) -> Callable[..., Any]:
 
 def _ask_the_first_one(original: Callable[..., Any]) -> Callable[..., Any]:
     """Simulate a cached reference to the adjudicator, which goes stale when the node catches up."""
-    known: dict[int, Any] = {}
-    return lambda self: known.setdefault(id(self), original(self))
+    known: dict[object, Any] = {}
+    return lambda self: known.setdefault(self, original(self))
 
 
 MUTANTS: dict[str, Mutant] = {
@@ -408,8 +408,8 @@ MUTANTS: dict[str, Mutant] = {
         JournalAdapter,
         "predict_conflict",
         _ask_the_first_one,
-        400,
-        SQL,
+        100,
+        replace(SQL, clients=2, faults=("catch_up",)),
     ),
     "reserve_from_memory": Mutant(
         "values are reserved from where the sequence was, and checked against when they are proposed",

@@ -42,7 +42,7 @@ class Nemesis:
         self, cluster: Cluster, pause_seconds: float = 0.5, faults: tuple[str, ...] = (), known: Faults | None = None
     ) -> None:
         self._cluster = cluster
-        self._known = known = known or FAULTS
+        self._known = known = known or ({**FAULTS, **ON_REQUEST} if faults else FAULTS)
         self._aimed_at: SimulatedNode | None = None
         self.chance = Random(f"{cluster.seed}/nemesis")
         self._pause_seconds = pause_seconds
@@ -235,6 +235,14 @@ class Nemesis:
         self.last(self.seconds(), normal)
         return True
 
+    def catch_up(self, cluster: Cluster) -> bool:
+        """Make a running follower catch up from a feed, which few short runs with SQL need by themselves."""
+        node = self.victim()
+        if node.replica is None or not node.started or node.replica.is_leader:
+            return False
+        node.call(node.replica.feeds.catch_up, False)
+        return True
+
     def jump_clock(self, cluster: Cluster) -> bool:
         """Step one node's wall clock, usually by a small amount and sometimes by a large one.
 
@@ -320,6 +328,9 @@ FAULTS: Faults = {
     "return_of_the_leader": (1, return_of_the_leader),
 }
 """Maps each fault's name to (weight, function). The function returns False if it finds no target."""
+
+ON_REQUEST: Faults = {"catch_up": (1, Nemesis.catch_up)}
+"""Faults that occur only if a plan names them."""
 
 CLOCKS = ("jump_clock", "drift_clock")
 """Faults that are not injected into clusters with good clocks."""

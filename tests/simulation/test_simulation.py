@@ -9,11 +9,14 @@ Method: see DESIGN.md. `TEST_SOAK=1` runs `TEST_SEEDS` seeds (20,000 by default)
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 import sys
 from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
+from multiprocessing import get_context
 
 import pytest
 
@@ -78,32 +81,39 @@ def test_chunked_values_survive_faults() -> None:
 
 
 SQL_SEEDS = SEEDS // 20 if SOAK else 2
+SQL_SLICE = 100
 
 
-@pytest.mark.timeout(120 + SQL_SEEDS * 30)
-def test_sql_seeds() -> None:
-    commits = 0
-    for seed in range(1, SQL_SEEDS + 1):
-        result = run_seed(seed, SQL)
-        if result.problems:
-            print(*result.trace, sep="\n")
-            pytest.fail(
-                f"seed {seed}: {result.problems[0]}\nreplay: python -m tests.simulation --sql --seed {seed}",
-                pytrace=False,
-            )
+def sql_totals(first: int, option: str) -> tuple[float, int]:
+    """Run a slice of seeds, and return (commits per seed, times that a node has held locks for another)."""
+    commits = shared = 0
+    for seed in (seeds := range(first, min(first + SQL_SLICE, SQL_SEEDS + 1))):
+        result = run_seed(seed, SQL if option == "--sql" else ONE_REGION)
+        assert not result.problems, f"{result.problems[0]}\nreplay: python -m tests.simulation {option} --seed {seed}"
         commits += result.figures["commits"]
-    assert commits > 10 * SQL_SEEDS
-
-
-@pytest.mark.timeout(120 + SQL_SEEDS * 30)
-def test_row_locks_of_a_region_survive_faults() -> None:
-    """The ledger stays right, and no lock outlives its transaction, while lock managers crash and are cut off."""
-    shared = 0
-    for seed in range(1, SQL_SEEDS + 1 if SOAK else 3):
-        result = run_seed(seed, ONE_REGION)
-        assert not result.problems, f"{result.problems[0]}\nreplay: python -m tests.simulation --region --seed {seed}"
         shared += result.counts["locks held for another node"]
-    assert shared
+    return commits / len(seeds), shared
+
+
+def run_sql_slice(first: int, option: str) -> tuple[float, int]:
+    """Call `sql_totals`, in a soak run in a new process, because simulated nodes leave their files open."""
+    if not SOAK:
+        return sql_totals(first, option)
+    with ProcessPoolExecutor(1, get_context("spawn"), gc.set_threshold, gc.get_threshold()) as pool:
+        return pool.submit(sql_totals, first, option).result()
+
+
+@pytest.mark.timeout(120 + SQL_SLICE * 30)
+@pytest.mark.parametrize("first", range(1, SQL_SEEDS + 1, SQL_SLICE))
+def test_sql_seeds(first: int) -> None:
+    assert run_sql_slice(first, "--sql")[0] > 10
+
+
+@pytest.mark.timeout(120 + SQL_SLICE * 30)
+@pytest.mark.parametrize("first", range(1, SQL_SEEDS + 1, SQL_SLICE))
+def test_row_locks_of_a_region_survive_faults(first: int) -> None:
+    """The ledger stays right, and no lock outlives its transaction, while lock managers crash and are cut off."""
+    assert run_sql_slice(first, "--region")[1]
 
 
 @pytest.mark.timeout(600)
