@@ -28,6 +28,7 @@ from journal import system
 from journal.durable_files import fsync_directory
 from journal.errors import NodeFatal
 from journal.event import Event
+from storage import steps
 from storage.comparison import contents
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.versions import failure
@@ -123,9 +124,8 @@ async def rebuild(base: Path, view: StorageView) -> None:
 
 async def read_all(view: StorageView, pause_seconds: float) -> None:
     """Read every version in a storage view, with a pause every few milliseconds. Raise DamagedView if it is corrupt."""
-    for number, _ in enumerate(contents(view)):
-        if number % READ_VERSIONS == 0:
-            await asyncio.sleep(pause_seconds)
+    for _ in steps.split(contents(view), READ_VERSIONS):
+        await asyncio.sleep(pause_seconds)
 
 
 async def share(base: Path, view: StorageView) -> None:

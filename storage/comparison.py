@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from journal.event import Event
+from storage import steps
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
@@ -163,12 +164,14 @@ def apply_all(view: StorageView, events: Iterable[Event], *, chunk: int = 500) -
 
 
 def batches(events: Iterable[Event], chunk: int = 500) -> Iterator[list[Event]]:
-    """Group events into lists of at most `chunk`. A part of a large event ends its list, which bounds their size."""
+    """Group events into lists of at most `chunk`. A list also ends at a part of a large event, or by its size."""
     waiting: list[Event] = []
+    size = 0
     for event in events:
         waiting.append(event)
-        if len(waiting) >= chunk or event.more or event.part:
+        size += sum([len(value) for _, value, _ in event.writes])
+        if len(waiting) >= chunk or size >= steps.BYTES_MAX or event.more or event.part:
             yield waiting
-            waiting = []
+            waiting, size = [], 0
     if waiting:
         yield waiting

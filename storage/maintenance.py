@@ -48,7 +48,7 @@ async def maintain(
         except CorruptData as error:
             failed.set_exception(error)
             return
-        if has_more:
+        if has_more and not view.is_behind:  # large rows can be archived faster than RocksDB flushes them
             lifetime.in_background(archive)
         else:
             lifetime.later(ARCHIVE_INTERVAL_SECONDS, archive)

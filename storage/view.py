@@ -70,7 +70,7 @@ FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
 FLUSH_ARCHIVED = 100_000  # until the memtable is flushed, every read steps over its deleted keys
 _WAITING_WRITES = 64
 _WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without delay
-_KEYS_PER_RECORD = 500  # keys per garbage queue record; a record is processed in one step
+_KEYS_PER_RECORD = 500  # keys per garbage queue record; one step processes them all, unless the rows are large
 
 _U64 = struct.Struct(">Q")
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF

@@ -29,6 +29,7 @@ from weakref import WeakValueDictionary
 
 from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
+from storage import steps
 from storage.disk_room import require_free
 from storage.fork_pin import ITERATOR_OWNERS, ForkPin
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan
@@ -149,6 +150,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self.require_room: Callable[[], None] = lambda: None
         self._unchecked_bytes = 0
         self._count = 0  # number of keys on disk
+        self._value_bytes_max = 1  # of the longest value that was written to disk
         self.next_number = 0
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
         self._is_worker = False
@@ -207,6 +209,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             else:
                 batch = WriteBatch(raw_mode=True)
                 batch.put(key, _HEAD.pack(write[1], _HEAD.unpack_from(stored)[1]) + write[0])
+                self._value_bytes_max = max(self._value_bytes_max, len(write[0]))
                 self._write(batch)
             return
         self.memory[key] = write
@@ -231,13 +234,17 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         """Return an iterator over all writes, in the order in which their keys were first written."""
         return self._pairs()
 
+    def _step_keys(self) -> int:
+        """Return how many values may be read from disk in one call."""
+        return min(_STEP_KEYS, steps.BYTES_MAX // self._value_bytes_max + 1)
+
     def _pairs(self) -> Iterator[tuple[bytes, Write]]:
         yield from self.memory.items()
         get = self._database.get
         numbers = self._database.items(from_key=_ORDER)
         some: list[tuple[bytes, bytes]] = []
         while not some or some[-1][0] != _END:
-            some = list(islice(numbers, _STEP_KEYS))
+            some = list(islice(numbers, self._step_keys()))
             if not some:
                 raise unreadable()
             for (order, key), stored in zip(some, get([key for _, key in some]), strict=True):
@@ -256,6 +263,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         for key, (value, kind) in entries.items():
             put(key, _HEAD.pack(kind, number) + value)
             put(_ORDER + _NUMBER.pack(number), key)
+            if len(value) > self._value_bytes_max:
+                self._value_bytes_max = len(value)
             number += 1
             place = key[:_PLACE]
             if key > last.get(place, b""):
@@ -274,8 +283,9 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
         All later changes to those keys must already be rolled back, which may have given them other sequence numbers.
         """
-        for start in range(numbers.start, numbers.stop, _STEP_KEYS):
-            orders = [_ORDER + _NUMBER.pack(number) for number in range(start, min(start + _STEP_KEYS, numbers.stop))]
+        step = self._step_keys()
+        for start in range(numbers.start, numbers.stop, step):
+            orders = [_ORDER + _NUMBER.pack(number) for number in range(start, min(start + step, numbers.stop))]
             keys = self._database.get(orders)
             if self._is_worker:
                 self.memory.update(dict.fromkeys(keys, (b"", ROLLED_BACK)))

@@ -20,12 +20,13 @@ from typing import Any
 import msgspec
 from rocksdict import WriteBatch
 
+from storage import steps
 from storage.encoding import keys
 from storage.encoding.versions import (
     ARCHIVE_PREFIX,
     VERSION_LENGTH,
-    damage,
     inverted,
+    key_of,
     stored_between,
     timestamp_of,
     write_batch,
@@ -110,7 +111,7 @@ class GarbageCollector:
         )
 
     def archive(self, limit: int, keys_max: int) -> int:
-        """Move superseded row versions of about `keys_max` keys to the archive, a separate key range.
+        """Move superseded row versions of at most about `keys_max` keys to the archive, a separate key range.
 
         Only versions invisible to every snapshot at or after `limit` (commit timestamp, µs) are moved.
 
@@ -118,10 +119,10 @@ class GarbageCollector:
             The number of RocksDB writes, which may be 0.
         """
         limit = self._staged.bound(limit)
-        record, versions = version_archive.next_versions(self._database, self._archived, limit, keys_max)
+        batch = WriteBatch(raw_mode=True)
+        record, versions = version_archive.next_versions(self._database, self._archived, limit, keys_max, batch)
         if record == self._archived:
             return 0
-        batch = WriteBatch(raw_mode=True)
         for stored, value in versions.items():
             batch.put(ARCHIVE_PREFIX + stored, value)
         for stored in versions:  # separately, because the memtable finds the place of a key faster after a nearby one
@@ -136,26 +137,32 @@ class GarbageCollector:
     def collect(self, horizon: int, keys_max: int) -> int:
         """Delete row versions and dropped tables and indexes that no snapshot at or after `horizon` can see.
 
-        `horizon` is a commit timestamp (µs). One call processes at most about `keys_max` superseded keys.
+        `horizon` is a commit timestamp (µs). One call processes at most about `keys_max` superseded keys, and fewer
+        if their rows are large.
 
         Returns:
             The number of keys and dropped key ranges processed. 0 means that nothing more can be deleted now.
         """
         horizon = self._staged.bound(horizon)
         batch = WriteBatch(raw_mode=True)
-        done = 0
+        done = size = 0
         removed_through = self.horizon
         versions: dict[bytes, bytes] = {}
         for stored, value in self._queued(QUEUE_PREFIX, horizon):
-            if done >= keys_max:
+            if done >= keys_max or size >= steps.BYTES_MAX:
                 break
             superseded_at = version_archive.superseded_at(stored)
             is_archived = stored <= self._archived
-            for key in decode_keys(value):
+            queued = decode_keys(value)
+            for count, key in enumerate(queued):
+                if size >= steps.BYTES_MAX:
+                    batch.put(stored, msgspec.msgpack.encode(queued[count:]))
+                    break
                 done += 1
                 prefix = ARCHIVE_PREFIX if is_archived and version_archive.is_archivable(key) else b""
-                self._collect_key(prefix + key, superseded_at, versions)
-            batch.delete(stored)
+                size += self._collect_key(prefix + key, superseded_at, versions)
+            else:
+                batch.delete(stored)
             removed_through = max(removed_through, superseded_at)
         for stored in versions:
             batch.delete(stored)
@@ -174,17 +181,11 @@ class GarbageCollector:
 
     def delete_older(self, prefix: bytes, before_us: int, keys_max: int) -> Iterator[None]:
         """Delete all versions of the system keys with a prefix from before a timestamp, yielding between batches."""
-        start = prefix
-        while start:
-            old: dict[bytes, bytes] = {}
-            for count, (stored, value) in enumerate(self._database.items(from_key=start)):
-                if count == keys_max or not stored.startswith(prefix):
-                    break
-                if timestamp_of(stored) < before_us:
-                    old[stored] = value
-            else:
-                raise damage(self._database, start)
-            start = stored if stored.startswith(prefix) else b""
+        start, high = prefix, keys.successor(prefix)
+        # Each step has its own iterator, because the storage view may be closed in between.
+        while pairs := next(steps.split(stored_between(self._database, start, high), keys_max), None):
+            old = {stored: value for stored, value in pairs if timestamp_of(stored) < before_us}
+            start = pairs[-1][0] + b"\0"
             batch = WriteBatch(raw_mode=True)
             for stored in old:
                 batch.delete(stored)
@@ -214,13 +215,17 @@ class GarbageCollector:
         batch.delete_range(prefix, high)
         batch.delete_range(ARCHIVE_PREFIX + prefix, ARCHIVE_PREFIX + high)
 
-    def _collect_key(self, key: bytes, superseded_at: int, found: dict[bytes, bytes]) -> None:
-        """Add to `found` the versions of `key` before `superseded_at`, and that version too if it is a tombstone."""
-        length = len(key) + 8
-        for stored, value in self._database.items(from_key=key + inverted(superseded_at)):
-            if len(stored) != length or stored[:-8] != key:
-                break
+    def _collect_key(self, key: bytes, superseded_at: int, found: dict[bytes, bytes]) -> int:
+        """Add to `found` the versions of `key` before `superseded_at`, and that version too if it is a tombstone.
+
+        Returns the size of the values that were read.
+        """
+        iterator, size = self._database.iter(), 0
+        iterator.seek(key + inverted(superseded_at))
+        # If a version is already in `found`, so are all older ones.
+        while (stored := key_of(iterator, self._database))[:-VERSION_LENGTH] == key and stored not in found:
+            size += len(value := iterator.value())
             if timestamp_of(stored) < superseded_at or not value:
                 found[stored] = value
-        else:
-            raise damage(self._database, key)
+            iterator.next()
+        return size

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 from rocksdict import WriteBatch
 
 from journal.event import Event, Write
+from storage import steps
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table
 from storage.encoding import keys
@@ -188,7 +189,8 @@ class VersionBytes:
         layers: Sequence[StagedLayer],
     ) -> Generator[None, None, Sizes]:
         """Subtract the superseded versions from `sizes`. A statement may be preempted anywhere in this function."""
-        done = 0
+        done = size = 0
+        unmoved = {layer.commit_ts for layer in layers}
         for superseded_at, written in superseded:
             for key in written:
                 prefix = key[:PREFIX_LENGTH]
@@ -199,9 +201,13 @@ class VersionBytes:
                             written_at, value = layer.commit_ts, staged
                     if value:
                         sizes[prefix] -= len(key) + len(value)
+                        if (size := size + len(value)) >= steps.BYTES_MAX:
+                            size = 0
+                            yield
             done += len(written) or KEYS_PER_STEP  # an empty batch stands for many rows that were only inserted
-            if done >= KEYS_PER_STEP:
-                done = 0
+            # Listing a few keys of a layer may have read a whole step of its rows.
+            if done >= KEYS_PER_STEP or superseded_at in unmoved:
+                done = size = 0
                 yield
         self._measured = commit_ts, sizes
         return sizes

@@ -33,7 +33,7 @@ from __future__ import annotations
 import struct
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -41,6 +41,7 @@ from rocksdict import Options, WriteBatch
 
 from journal.event import Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
+from storage import steps
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, stored_under, write_batch
@@ -70,7 +71,7 @@ A storage view replaces the kinds PIECE and DERIVE before it stores anything.
 """
 
 ROWS_PER_STEP = 500
-"""Rows moved per step, which takes one to two milliseconds."""
+"""Maximum number of rows moved per step, which takes one to two milliseconds."""
 
 _KIND_BYTES = tuple(bytes([kind]) for kind in range(WriteKind.PIECE))
 _MOVED_PART = 1 << 32
@@ -126,7 +127,7 @@ class StagedWrites:
         self.direct_loaders: dict[bytes, int] = {}
         self._staged: dict[int, _Staged] = {}  # by transaction id
         self._count = 0
-        self._moving: Any = None  # an iterator over the oldest layer
+        self._moving: Any = None  # an iterator over the steps of the oldest layer
         self._moved = 0
         self._mover = SortedLoader(database, options, "move")
         self.store = VersionedStore(database)
@@ -345,9 +346,11 @@ class StagedWrites:
             return 0
         layer = self.store.layers[-1]
         if self._moving is None:
-            self._moving = self._database.items(from_key=layer.prefix)
+            self._moving = steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP)
             self._moved = 0
-        pairs = list(islice(self._moving, ROWS_PER_STEP))
+        pairs = next(self._moving, None)
+        if pairs is None:
+            raise damage(self._database, layer.prefix)
         if ENABLED.sorted_loads and self._move_sorted(layer, pairs):
             self._moved += 1
             return len(self.store.layers)
@@ -356,11 +359,9 @@ class StagedWrites:
         suffix = inverted(layer.commit_ts)
         batch = WriteBatch(raw_mode=True)
         superseded: list[bytes] = []
-        rows = 0
         end = layer.prefix + SENTINEL
         is_done = False
         for stored, value in pairs:
-            rows += 1
             if stored == end:
                 is_done = True
                 break
@@ -370,8 +371,6 @@ class StagedWrites:
             batch.put(key + suffix, value[:-1])
             if SUPERSEDING[value[-1]]:
                 superseded.append(key)
-        if rows < ROWS_PER_STEP and not is_done:
-            raise damage(self._database, layer.prefix)
         if superseded:
             number = _U64.pack(_MOVED_PART + self._moved)
             batch.put(QUEUE_PREFIX + _U64.pack(layer.commit_ts) + number, _encode(superseded))
@@ -396,8 +395,6 @@ class StagedWrites:
 
         Ingesting a file has to wait for a flush if later events have written into its key range.
         """
-        if len(pairs) < ROWS_PER_STEP:
-            return False
         length, last = len(layer.prefix), pairs[-1][0]
         place = last[length : length + keys.PREFIX_LENGTH]
         is_one_place = pairs[0][0].startswith(layer.prefix + place) and last < layer.prefix + SENTINEL
@@ -437,6 +434,9 @@ class StagedWrites:
             published.insert(0, StagedLayer(self._database, prefix, commit_ts))
         self.store.layers = (*published, *self.store.layers)
         batch, low = WriteBatch(raw_mode=True), LAYERS_PREFIX
+        for layer in published:  # its move starts over, and another release may have divided it into other records
+            queue = QUEUE_PREFIX + _U64.pack(layer.commit_ts)
+            batch.delete_range(queue + _U64.pack(_MOVED_PART), keys.successor(queue))
         for high in [*sorted(layer.prefix for layer in published), keys.successor(LAYERS_PREFIX)]:
             if next(iter(self._database.keys(from_key=low)), SENTINEL) < high:
                 batch.delete_range(low, high)
@@ -490,16 +490,10 @@ def _queued(database: Any, queue: Any, commit_ts: int, unmoved: set[int]) -> Ite
 def _in_layer(database: Any, rows: Any, layer: StagedLayer) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the keys in a layer that may supersede a version, in batches that may be empty."""
     length, end = len(layer.prefix), layer.prefix + SENTINEL
-    found: list[bytes] = []
-    for number, (stored, value) in enumerate(rows, 1):
-        if stored == end:
-            yield layer.commit_ts, found
+    for pairs in steps.split(rows, ROWS_PER_STEP):
+        yield layer.commit_ts, [key[length:] for key, value in pairs if key < end and value and SUPERSEDING[value[-1]]]
+        if pairs[-1][0] >= end:
             return
-        if value and SUPERSEDING[value[-1]]:
-            found.append(stored[length:])
-        if number % ROWS_PER_STEP == 0:
-            yield layer.commit_ts, found
-            found = []
     raise damage(database, layer.prefix)
 
 

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from rocksdict import WriteBatch
 
+from storage import steps
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
@@ -73,16 +74,16 @@ def _count(database: Any, low: bytes, high: bytes, commit_ts: int) -> Generator[
     """Return the number of live keys with low <= key < high, and the total of their versions."""
     suffix, last = inverted(commit_ts), b""
     rows = versions = size = 0
-    for number, (stored, value) in enumerate(stored_between(database, low, high), 1):
-        if stored[-VERSION_LENGTH:] >= suffix:
-            key = stored[:-VERSION_LENGTH]
-            if value:
-                rows += key != last
-                versions += 1
-                size += len(key) + len(value)
-            last = key
-        if number % KEYS_PER_STEP == 0:
-            yield
+    for pairs in steps.split(stored_between(database, low, high), KEYS_PER_STEP):
+        for stored, value in pairs:
+            if stored[-VERSION_LENGTH:] >= suffix:
+                key = stored[:-VERSION_LENGTH]
+                if value:
+                    rows += key != last
+                    versions += 1
+                    size += len(key) + len(value)
+                last = key
+        yield
     return rows, total_of(versions, size)
 
 

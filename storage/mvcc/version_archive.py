@@ -10,7 +10,8 @@ merge both key ranges (`storage.mvcc.scans.MergedScan`).
 
 The garbage queue records which keys were superseded when. It is processed twice: by this module, a few seconds behind
 the frontier, and by `storage.mvcc.garbage`, one retention period behind. The key of the last archived queue record is
-written in the same batch as the moved versions, so each version is always in exactly one place.
+written in the same batch as the moved versions, so each version is always in exactly one place. If a step ends
+within a record (`storage.steps`), that batch also splits the record in two, so a record is never partly archived.
 
 Archiving costs two writes per version, and two more when the version is deleted. This work runs when the CPU is
 otherwise idle.
@@ -22,6 +23,10 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
+from rocksdict import WriteBatch
+
+from storage import steps
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, key_of, stored_between
@@ -31,6 +36,8 @@ RECORD_KEY = keys.prefix(0, 6)
 
 _U64 = struct.Struct(">Q")
 _FIRST_USER_KEY = keys.prefix(FIRST_USER_STORAGE_ID, 0)
+_SPLIT_INCREMENT = 1 << 44
+"""Added to the number of a queue record to number its remainder. All other records have lower numbers."""
 
 
 def superseded_at(record: bytes) -> int:
@@ -49,19 +56,23 @@ def is_archivable(key: bytes) -> bool:
     return key >= _FIRST_USER_KEY
 
 
-def next_versions(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[bytes, dict[bytes, bytes]]:
+def next_versions(
+    database: Any, record: bytes, limit: int, keys_max: int, batch: WriteBatch
+) -> tuple[bytes, dict[bytes, bytes]]:
     """Find the next superseded versions to move to the archive.
 
     Args:
         record: Key of the last garbage queue record that was archived, or b"" initially.
         limit: Commit timestamp (µs). No transaction reads at an older snapshot.
         keys_max: Approximate maximum number of keys to process.
+        batch: Receives the two halves of the last record, if only some of its keys fit in the step.
 
     Returns:
         (key of the last record processed, values by key with version suffix). The record is `record` if there is
             nothing to do.
     """
     superseding: list[bytes] = []
+    records: list[bytes] = []  # the record that lists each of them
     high = QUEUE_PREFIX + _U64.pack(max(0, limit))
     done = 0
     for stored, value in database.items(from_key=record + b"\x00" if record else QUEUE_PREFIX):
@@ -72,32 +83,50 @@ def next_versions(database: Any, record: bytes, limit: int, keys_max: int) -> tu
             done += 1
             if is_archivable(key):
                 superseding.append(key + suffix)
+                records.append(stored)
         record = stored
     else:
         raise damage(database, record or QUEUE_PREFIX)
-    return record, _find_superseded(database, superseding)
+    found, count = _find_superseded(database, sorted(superseding))
+    if count < len(superseding):  # key order is faster, but only the queue's order allows stopping early
+        found, count = _find_superseded(database, superseding)
+        record = records[count - 1]
+        queued = decode_keys(next(stored_between(database, record, high))[1])
+        end = [place for place, key in enumerate(queued, 1) if is_archivable(key)][count - 1 - records.index(record)]
+        if queued[end:]:
+            remainder = record[:-8] + _U64.pack(int.from_bytes(record[-8:]) + _SPLIT_INCREMENT)
+            batch.put(record, msgspec.msgpack.encode(queued[:end]))
+            batch.put(remainder, msgspec.msgpack.encode(queued[end:]))
+    return record, found
 
 
-def _find_superseded(database: Any, superseding: list[bytes]) -> dict[bytes, bytes]:
-    """Return the version that precedes each of these stored keys, and that one too if it is a tombstone, in key order.
+def _find_superseded(database: Any, superseding: list[bytes]) -> tuple[dict[bytes, bytes], int]:
+    """Find the version that precedes each of these stored keys, and that one too if it is a tombstone.
 
     Only one older version is read for each: earlier records archived the others, and a counter may have thousands. The
     versions of a row that is updated often follow each other, and need one seek together.
+
+    Returns:
+        (values by stored key, how many of `superseding` fit in one step).
     """
     found: dict[bytes, bytes] = {}
-    iterator, stored = database.iter(), b""
-    for newer in sorted(superseding):
+    iterator, stored, size = database.iter(), b"", 0
+    for count, newer in enumerate(superseding):
+        if size >= steps.BYTES_MAX:
+            return found, count
         if stored != newer:
             iterator.seek(newer)
             stored = key_of(iterator, database)
         if stored == newer:
-            if not iterator.value():
+            size += len(value := iterator.value())
+            if not value:
                 found[stored] = b""
             iterator.next()
             stored = key_of(iterator, database)
         if stored[:-VERSION_LENGTH] == newer[:-VERSION_LENGTH]:
-            found[stored] = iterator.value()
-    return found
+            found[stored] = value = iterator.value()
+            size += len(value)
+    return found, len(superseding)
 
 
 def versions(database: Any, low: bytes = b"") -> Iterator[tuple[bytes, bytes]]:

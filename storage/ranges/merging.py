@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
-from itertools import chain, count, islice
+from itertools import chain, count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +20,7 @@ from rocksdict import WriteBatch
 
 from journal.errors import CorruptData
 from journal.event import Event
+from storage import steps
 from storage.comparison import apply_all, contents
 from storage.encoding.bounds import Bounds
 from storage.encoding.versions import stored_under, write_batch
@@ -68,7 +69,7 @@ def merge_ranges(path: Path, sources: Iterable[Source], events: Callable[[int, i
 
 
 def _write(view: StorageView, records: Iterator[tuple[bytes, bytes]]) -> None:
-    while some := list(islice(records, BATCH_RECORDS)):
+    for some in steps.split(records, BATCH_RECORDS):
         batch = WriteBatch(raw_mode=True)
         for key, value in some:
             batch.put(key, value)

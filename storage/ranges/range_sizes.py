@@ -10,6 +10,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Generator, Iterator
 
+from storage import steps
 from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, stored_under
 from storage.view import StorageView
 
@@ -45,13 +46,15 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
         if below + size <= half:
             below += size
             continue
+        step_start = below
         for number, (key, size) in enumerate(heapq.merge(_versions(view, prefix), archived), 1):
             if key != previous and below:
                 middle = key
                 if below + size // 2 >= half:
                     return middle
             below, previous = below + size, key
-            if number % KEYS_PER_STEP == 0:
+            if number % KEYS_PER_STEP == 0 or below - step_start >= steps.BYTES_MAX:
+                step_start = below
                 yield
     return middle
 

@@ -16,7 +16,6 @@ import asyncio
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
 from pathlib import Path
 
 from rocksdict import ReadOptions
@@ -24,6 +23,7 @@ from rocksdict import ReadOptions
 from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
 from journal.remote.client import JournalClient
+from storage import steps
 from storage.encoding.bounds import Bounds
 from storage.encoding.versions import SENTINEL, damage
 from storage.ranges.range_map import RangeMap
@@ -105,8 +105,8 @@ async def trim_copy(client: JournalClient, path: Path, bounds: Bounds, derived_u
     wanted = bounds if path.exists() or not derived_us else Bounds(table_start, bounds.high)
     view = StorageView(path, bounds=wanted, cache_bytes=CACHE_BYTES, defers_moves=True)
 
-    async def run(steps: Iterable[object]) -> None:
-        for _ in steps:
+    async def run(work: Iterable[object]) -> None:
+        for _ in work:
             await background_turn(client.lifetime)
             while view.is_behind:  # noqa: ASYNC110 - RocksDB has no completion callback
                 await asyncio.sleep(BEHIND_PAUSE_SECONDS)
@@ -133,9 +133,8 @@ def _read_all(view: StorageView) -> Iterator[None]:
     """Read every block of the view, so that RocksDB checks it, yielding between steps. Raises DamagedView."""
     database, options, last = view.written_database(), ReadOptions(), b""
     options.fill_cache(False)  # type: ignore[call-arg]  # the stub lacks the argument
-    stored = database.keys(read_opt=options)
-    while batch := [*islice(stored, KEYS_PER_STEP)]:
-        last = batch[-1]
+    for pairs in steps.split(database.items(read_opt=options), KEYS_PER_STEP):
+        last = pairs[-1][0]
         yield
     if last != SENTINEL:
         raise damage(database, last)
