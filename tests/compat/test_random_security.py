@@ -12,7 +12,7 @@ from tests.soak import SOAK
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
-def test_no_findings(boreal: Server, oracle: Oracle, kind: str) -> None:
-    for seed in range(100 if SOAK else 1):
-        found = run(kind, seed, boreal.dsn, oracle.dsn)
-        assert not found, "\n".join(found)
+@pytest.mark.parametrize("seed", range(100 if SOAK else 1))
+def test_no_findings(boreal: Server, oracle: Oracle, kind: str, seed: int) -> None:
+    found = run(kind, seed, boreal.dsn, oracle.dsn)
+    assert not found, "\n".join(found)
