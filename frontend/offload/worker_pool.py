@@ -44,6 +44,7 @@ from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_
 from frontend.offload.worker import USED, WorkerSide
 from frontend.transaction.lock_requests import end_retries
 from frontend.transaction.locks import LockConflict, LockKey
+from frontend.transaction.read_set import ALL_TABLES
 from journal import system
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
@@ -367,6 +368,7 @@ class Worker:
         session, connection = self._session, self._session.connection
         channel = self.process.channel
         busy: LockConflict | None = None
+        kind = ipc.ALIVE
         try:
             while True:
                 try:
@@ -440,6 +442,9 @@ class Worker:
                     return result
         finally:
             session.tasks.uninterruptible = False
+            transaction = session.block.transaction
+            if transaction is not None and transaction.serializable and kind in (ipc.ALIVE, ipc.OUTPUT, ipc.REQUEST):
+                transaction.reads.add_range(*ALL_TABLES)  # The worker has not reported what it read.
             self.end()
 
     def end(self) -> None:

@@ -23,9 +23,6 @@ LARGE_TRANSACTION_WRITES = 10_000
 This spreads the adjudication and application of a large DELETE, for example, over several steps.
 """
 
-LARGE_LOCK_BYTES = 64 << 10
-"""The same for the keys of row locks. A proposal that the journal has to split itself loses its notifications."""
-
 OLD_US = 20_000_000
 """Snapshot age, relative to the newest snapshot, from which a transaction is submitted in fragments.
 
@@ -58,6 +55,8 @@ class Committer:
         """
         transaction.proposed = True
         buffer = transaction.buffer
+        if buffer.write_only is not None:
+            buffer.merge_if_small()
         if self._remote is not None:
             room = self._remote.disk_room
             if buffer.bytes > room.transaction_bytes_max and _writes_tables(transaction):
@@ -66,10 +65,9 @@ class Committer:
             if seconds := max(self._remote.write_delay_seconds, room.delay_seconds(buffer.bytes)):
                 callback = partial(_delayed, seconds, callback)
         if (
-            (buffer.write_only is None or buffer.merge_if_small())
+            buffer.write_only is None
             and buffer.bytes <= LARGE_TRANSACTION_BYTES
             and len(buffer.writes) <= LARGE_TRANSACTION_WRITES
-            and (not buffer.locks or sum(map(len, buffer.locks)) <= LARGE_LOCK_BYTES)
             and self._view.snapshot - transaction.snapshot < OLD_US
         ):
             self._journal.propose(build_proposal(transaction, provenance, metadata), callback)
@@ -88,4 +86,4 @@ def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdi
 
 def _writes_tables(transaction: Transaction) -> bool:
     """Check whether a transaction writes any keys that the storage nodes have. DROP TABLE, for one, does not."""
-    return not transaction.buffer.merge_if_small() or any(key >= FIRST_TABLE for key in transaction.buffer.writes)
+    return transaction.buffer.write_only is not None or any(key >= FIRST_TABLE for key in transaction.buffer.writes)

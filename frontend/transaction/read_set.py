@@ -10,10 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from storage.encoding.keys import PREFIX_LENGTH, successor
+from storage.catalog.objects import FIRST_USER_STORAGE_ID
+from storage.encoding.keys import PREFIX_LENGTH, prefix, successor
 
 KEYS_MAX = 8192
 RANGES_MAX = 64
+ALL_TABLES = prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * PREFIX_LENGTH
+"""The key range of all user tables. Reading the journal counts as reading this range."""
+
 BYTES_MAX = 256 << 10
 """The size above which a read set is coarsened. A proposal must fit in one Raft entry, which holds four times this."""
 

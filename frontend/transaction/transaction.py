@@ -35,6 +35,9 @@ from storage.store import NEWEST, Scan, Store
 KEY_SHARE = int(LockStrength.KEY_SHARE)
 EXCLUSIVE = int(LockStrength.EXCLUSIVE)
 
+_SHARED_ROWS_MAX, _SHARED_KEY_BYTES_MAX = 500, 250
+"""Limits for the rows under FOR SHARE that join the read set, which must fit into one journal entry."""
+
 _LOCK_OF_STRENGTH: dict[int, int] = {
     locking.KEY_SHARE: KEY_SHARE,
     locking.SHARE: KEY_SHARE,  # The journal has no SHARE mode, so other nodes see a KEY SHARE.
@@ -367,6 +370,12 @@ class Transaction(Reader):
             if is_new and self.store.changed((key,), self.snapshot, NEWEST):
                 lock_manager.drop(key, self)  # The previous holder committed while the request was made.
                 return False
+        if strength == locking.SHARE:  # The journal checks it as KEY SHARE, which misses updates of other columns.
+            if self.store.changed((key,), self.snapshot, NEWEST):
+                message = "could not serialize access due to concurrent update"
+                raise locking.MustRetry if self.takes_locks else SqlError("40001", message)
+            if len(self.reads.ranges) < _SHARED_ROWS_MAX and len(key) <= _SHARED_KEY_BYTES_MAX:
+                self.reads.ranges.append((key, key + b"\0"))  # A forked worker or a gateway gets its locks later.
         self.buffer.lock(key, _LOCK_OF_STRENGTH[strength])
         return True
 
@@ -425,7 +434,7 @@ class Transaction(Reader):
         """
         range_count, dependency_count = self._counts_before
         self.abandon_fragments()
-        if not self.buffer.undo_statement():
+        if not (self.buffer.undo_statement() or self.buffer.write_only):
             dependency_count = 0
         while len(self.dependencies) > dependency_count:
             self.dependencies.popitem()  # The retry may be planned for a newer version of the relation.

@@ -388,16 +388,14 @@ class WriteBuffer:
             overflow.require_room(size)
         return True
 
-    def merge_if_small(self) -> bool:
+    def merge_if_small(self) -> None:
         """Merge a write-only buffer of less than one chunk into the ordinary writes before COMMIT.
 
-        This avoids sending those writes to the journal as a separate chunk ahead of the proposal. Return True if no
-        write-only buffer is left.
+        This avoids sending those writes to the journal as a separate chunk ahead of the proposal.
         """
         if self.write_only is not None and not (self.write_only.chunks or self.write_only.begun):
             self.writes.update([(key, (value, kind)) for key, value, kind in self.write_only.rows])
             self.write_only = None
-        return self.write_only is None
 
     # ── undo ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

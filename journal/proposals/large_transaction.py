@@ -248,7 +248,8 @@ class LargeTransaction:
         start = size = 0
         for place, (key, value, _) in enumerate(writes):
             cost = len(key) + len(value) + _WRITE_OVERHEAD_BYTES
-            if len(key) > bound and value:  # Every chunk would repeat it.
+            # Every chunk repeats the key. Longer keys that an earlier build has stored can be deleted, within limits.
+            if len(key) > (bound if value else 8 * bound):
                 self._refuse(Verdict(Outcome.TOO_LARGE, reason=f"a key has more than {bound} bytes; index its hash"))
                 return
             if len(value) > bound // 2:

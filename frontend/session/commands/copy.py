@@ -58,6 +58,7 @@ from frontend.sql.plan.logical import (
     Update,
     Values,
 )
+from frontend.transaction.commit_errors import OC001
 from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
@@ -324,6 +325,7 @@ class _Inserter:
         # Typmods are applied per field, so that an error names the column and not just the row.
         self._fit = [typmod_cast(column.type, column.typmod, explicit=False) for column in columns]
         planned = self._planned(columns)
+        self._relations, self._objects = planned.relations, client.context.catalog.objects
         self._events = EventQueue() if planned.bound.calls_routines else None
         self._plain = self._row_inserter(planned)
         has_units = any(column.type == oids.INTERVAL and column.typmod >= 0 for column in columns)
@@ -475,6 +477,7 @@ class _Inserter:
 
         def attempt() -> Generator[Signal, None, Any]:
             yield from ()
+            self._require_same_definitions()
             return insert()
 
         if self._events is not None:
@@ -486,6 +489,14 @@ class _Inserter:
         except (LockConflict, SqlError) as error:
             return (yield from self._client.runner.execute(attempt, after=error))
         return result
+
+    def _require_same_definitions(self) -> None:
+        """Raise 40001 if another region has changed a table. A retry has a newer snapshot, but keeps the plan."""
+        transaction, objects = self._client.block.current(), self._client.context.catalog.objects
+        for oid, _ in self._relations if objects is not self._objects else ():
+            if oid not in transaction.catalog_changes and objects.get(oid) != self._objects.get(oid):
+                raise SqlError("40001", OC001, detail="A table has changed during COPY.")
+        transaction.depend(self._relations)
 
     def _with_events(self, events: EventQueue, attempt: Attempt) -> Generator[Signal, None, Any]:
         """Run a part of a COPY that calls routines, and retry it as a statement if it conflicts."""
@@ -585,6 +596,7 @@ class _Inserter:
             return
 
         def attempt() -> Generator[Signal, None, None]:
+            self._require_same_definitions()
             for _ in references.finish(client.runner.execution(())):
                 yield TICK
 

@@ -299,15 +299,16 @@ class TransactionBlock:
         """Return the verdict that would reject a COMMIT now, or None if this node knows of no conflict."""
         transaction = self.transaction
         assert transaction is not None
+        buffer = transaction.buffer
         if not (
-            transaction.buffer.writes or transaction.buffer.locks or transaction.assigned_id or transaction.table_locks
+            buffer.writes or buffer.locks or buffer.write_only or transaction.assigned_id or transaction.table_locks
         ):
             return None
         return self._services.backend.journal.predict_conflict(
             transaction.assigned_id,
             self.suspended[0][1] if self.suspended else transaction.snapshot,
-            transaction.buffer.writes,
-            transaction.buffer.locks,
+            buffer.writes,
+            buffer.locks,
             transaction.reads.ranges,
             transaction.dependencies,
         )

@@ -47,10 +47,11 @@ from frontend.stream.journal_table import JournalScan
 from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.messages import emit_message, queue_notification
+from frontend.transaction.read_set import ALL_TABLES
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from journal.log.lookup import author_of, positions_between, some_records
-from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table, is_temporary
+from storage.catalog.objects import Table, is_temporary
 from storage.encoding import keys
 from storage.encoding.messages import StoredMessage, StoredNotification
 from storage.mvcc.logical_sizes import Sizes, known
@@ -66,8 +67,6 @@ if TYPE_CHECKING:
     from storage.catalog.objects import Sequence
     from storage.ranges.reports import Overview
 
-ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
-"""The key range of all user tables. Reading the journal counts as reading this range."""
 CHANNEL_BYTES_MAX = 64
 PAYLOAD_BYTES_MAX = 8000
 """Exclusive limit, as in PostgreSQL: the longest allowed payload is one byte shorter."""

@@ -88,7 +88,8 @@ class NewReferences:
             for _ in make_readable(transaction):
                 yield EMPTY
         for _, values in missing:
-            for item in foreign_keys.children(transaction, context, self.table, self.constraint, values):
+            table = context.catalog.table(self.table.oid)  # It may have lost an index since.
+            for item in foreign_keys.children(transaction, context, table, self.constraint, values):
                 if item is not None:
                     raise foreign_keys.no_parent(context, self.table, self.constraint, values)
                 yield EMPTY

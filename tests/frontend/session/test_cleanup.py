@@ -5,16 +5,17 @@ from __future__ import annotations
 import socket
 import struct
 import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import psycopg
 import pytest
 from psycopg import errors
 
-from tests.server import Server
+from tests.server import ScaleOut, Server
 from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
@@ -124,6 +125,65 @@ def test_very_many_locked_bytes_lose_no_lock_and_no_notification(db: Connection,
         assert len(list(db.notifies(timeout=60, stop_after=1))) == 1
     with pytest.raises(errors.ProgramLimitExceeded):
         other.execute("INSERT INTO p VALUES (repeat('x', 1100000))")
+    other.execute("CREATE TABLE g (k text); CREATE INDEX ON g (k)")
+    with pytest.raises(errors.ProgramLimitExceeded):
+        other.execute("INSERT INTO g VALUES (repeat('x', 8400000)); DELETE FROM g")
+
+
+@contextmanager
+def while_waiting(db: Connection, run: Callable[[], Any]) -> Iterator[Future[Any]]:
+    """Call `run` in a thread, and run the block and commit the transaction of `db` while it waits for a lock."""
+    with ThreadPoolExecutor() as pool:
+        result = pool.submit(run)
+        try:
+            while not (result.done() or db.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall()):
+                time.sleep(0.01)
+            yield result
+        finally:
+            db.execute("COMMIT")
+
+
+@pytest.mark.parametrize("size_bytes", [1, 3_000_000], ids=["node", "forked worker"])
+def test_for_share_returns_the_latest_row(db: Connection, other: Connection, size_bytes: int) -> None:
+    db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
+    wait = f"pg_advisory_xact_lock(45 + length(repeat(v::text, {size_bytes})) * 0)::text = ''"
+    with while_waiting(db, partial(other.execute, f"SELECT v FROM t WHERE k = 1 AND {wait} FOR SHARE")) as result:
+        db.execute("UPDATE t SET v = 1")
+    assert result.result().fetchall() == [(1,)]
+    other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
+    db.execute("UPDATE t SET v = 2")
+    with pytest.raises(errors.SerializationFailure):
+        other.execute("TABLE t FOR SHARE")
+
+
+def test_the_reads_of_a_canceled_worker_count(db: Connection, other: Connection) -> None:
+    other.execute("CREATE TABLE u AS SELECT 1 a")
+    db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
+    other.execute("BEGIN ISOLATION LEVEL SERIALIZABLE; SAVEPOINT a")
+    read = "SELECT v + 45 FROM t WHERE k = length(repeat(a::text, 3000000)) / 3000000"
+    with while_waiting(db, partial(other.execute, f"SELECT pg_advisory_xact_lock(({read})) FROM u")) as result:
+        other.cancel()
+        assert isinstance(result.exception(), errors.QueryCanceled)
+        db.execute("UPDATE t SET v = 1")
+    with pytest.raises(errors.SerializationFailure):
+        other.execute("ROLLBACK TO a; UPDATE u SET a = 2; COMMIT")
+
+
+@soak
+def test_a_copy_that_has_waited_notices_ddl_of_another_region() -> None:
+    cluster = ScaleOut(storage_nodes=1)
+    cluster.new_gateway(region="far")
+    with cluster, connect(cluster.gateways[0]) as db, connect(cluster.gateways[0]) as other:
+        db.execute(f"{SCHEMA}; CREATE TABLE c (v int, k int REFERENCES t)")
+        db.execute("BEGIN; TABLE t FOR UPDATE")
+
+        def copy() -> None:
+            with other.cursor().copy("COPY c FROM STDIN") as rows:
+                rows.write("-5\t1\n-6\t1\n")
+
+        with while_waiting(db, copy) as result, connect(cluster.gateways[1]) as far:
+            far.execute("ALTER TABLE c ADD CHECK (v > 0)")
+        assert isinstance(result.exception(), errors.SerializationFailure)
 
 
 def test_cancel_in_a_bind_behind_a_commit(db: Connection, other: Connection) -> None:
@@ -199,11 +259,10 @@ def test_a_retry_reads_consumed_changes_again(db: Connection, other: Connection)
         "SELECT count(*) FROM pg_logical_slot_get_binary_changes("
         "'cleanup', NULL, NULL, 'proto_version', '1', 'publication_names', 'cleanup')"
     )
-    with ThreadPoolExecutor() as pool, db.transaction():
-        db.execute("UPDATE t SET v = 1")
-        result = pool.submit(other.execute, f"UPDATE t SET v = n FROM ({count}) c (n) WHERE k = n - 3 RETURNING v")
-        while not (result.done() or db.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall()):
-            time.sleep(0.01)
+    db.execute("BEGIN; UPDATE t SET v = 1")
+    update = f"UPDATE t SET v = n FROM ({count}) c (n) WHERE k = n - 3 RETURNING v"
+    with while_waiting(db, partial(other.execute, update)) as result:
+        pass
     assert result.result().fetchall() == [(4,)]  # Begin, Relation, Insert and Commit
     assert other.execute(count).fetchall() == [(0,)]
     other.execute("SELECT pg_drop_replication_slot('cleanup'); DROP PUBLICATION cleanup")
