@@ -32,10 +32,11 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.stored import expressions
-from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields, with_column
 from frontend.sql.ddl.table_parts import constraints, partition_keys
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
+from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
 from frontend.sql.system_catalog.triggers import all_triggers
@@ -678,35 +679,27 @@ class Removal:
             table, constraints=tuple(each for each in table.constraints if each.oid != item.part)
         )
         draft.put(changed)
-        if constraint.kind == "f":
-            constraints.without_reference(self.environment, changed, constraint.foreign_table)
+        referenced = [each.foreign_table for each in changed.constraints if each.kind == "f"]
+        if constraint.kind == "f" and constraint.foreign_table not in referenced:
+            constraints.forget_reference(self.environment, table.oid, constraint.foreign_table)
 
     def _forget_reference(self, item: DropTarget) -> None:
         """Remove a dropped table from `referenced_by` of the table that its foreign key references."""
         constraint = self._constraint(item)
         if constraint.kind != "f" or DropTarget("relation", constraint.foreign_table) in self._chosen:
             return
-        draft = self.environment.draft
-        target = draft.catalog.objects.get(constraint.foreign_table)
-        if isinstance(target, Table):
-            draft.put(
-                msgspec.structs.replace(
-                    target, referenced_by=tuple(oid for oid in target.referenced_by if oid != item.oid)
-                )
-            )
+        constraints.forget_reference(self.environment, item.oid, constraint.foreign_table)
 
     def _change_column(self, item: DropTarget, *, default: bool) -> None:
         draft = self.environment.draft
         relation = draft.catalog.objects.get(item.oid)
         if not isinstance(relation, Table | View):
             return
-        columns = list(relation.columns)
-        column = columns[item.part - 1]
+        column = relation.columns[item.part - 1]
         if not default:
-            columns[item.part - 1] = dropped_column(column)
+            draft.put(with_column(relation, dropped_column(column)))
         elif not column.generated:
-            columns[item.part - 1] = msgspec.structs.replace(column, default=None)
-        draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
+            draft.put(with_column(relation, msgspec.structs.replace(column, default=None)))
 
 
 def describe_relation(environment: DdlEnvironment, relation: CatalogObject) -> str:
@@ -724,5 +717,5 @@ def describe_relation(environment: DdlEnvironment, relation: CatalogObject) -> s
         return f"{relation.kind_name} {quote_identifier(relation.name)}"
     found = catalog.relation_in(environment.context.search_path, relation.name)
     is_visible = found is not None and found.oid == relation.oid
-    name = quote_identifier(relation.name) if is_visible else names.qualified(environment, relation)
+    name = quote_identifier(relation.name) if is_visible else qualified_name(catalog, relation)
     return f"{relation.kind_name} {name}"

@@ -6,11 +6,10 @@ Messages and SQLSTATEs match PostgreSQL's. System schemas can be looked up but n
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from frontend.access.memberships import can_set_role
 from frontend.access.privileges import not_owner, restricted
-from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import split_identifiers
 from frontend.sql.system_catalog import registry
@@ -258,9 +257,23 @@ def not_a(item: Relation, kind: str) -> SqlError:
     return SqlError("42809", f'"{item.name}" is not {"an" if kind == "index" else "a"} {kind}')
 
 
-def duplicate_relation(name: str) -> SqlError:
-    """Build error 42P07 for a relation name that is already in use."""
-    return SqlError("42P07", f'relation "{name}" already exists')
+def check_free_name(environment: DdlEnvironment, schema: int, name: str, *, skips: bool = False) -> bool:
+    """Raise 42P07 if the schema has a relation of this name. With `skips`, send a notice and return False instead."""
+    is_free = environment.draft.catalog.relation(schema, name) is None
+    if not is_free:
+        report_duplicate(environment, "42P07", f'relation "{name}" already exists', skips=skips)
+    return is_free
+
+
+def required_by(part: str, owner: str, verb: str = "drop") -> SqlError:
+    """Return the error for an object that can be dropped or altered only through the object that it belongs to."""
+    hint = f"You can {verb} {owner} instead."
+    return SqlError("2BP01", f"cannot {verb} {part} because {owner} requires it", hint=hint)
+
+
+def table_error(environment: DdlEnvironment, table: Table, sqlstate: str, message: str, **fields: Any) -> SqlError:
+    """Return an error whose fields name the table and its schema."""
+    return SqlError(sqlstate, message, schema=schema_of(environment, table).name, table=table.name, **fields)
 
 
 def require_no_type(environment: DdlEnvironment, schema: int, name: str) -> None:
@@ -278,11 +291,6 @@ def schema_of(environment: DdlEnvironment, item: Relation | UserType | SchemaMem
     found = environment.draft.catalog.objects[item.schema]
     assert isinstance(found, Schema)
     return found
-
-
-def qualified(environment: DdlEnvironment, item: Relation) -> str:
-    """Return the relation's schema-qualified name, quoted for SQL."""
-    return f"{quote_identifier(schema_of(environment, item).name)}.{quote_identifier(item.name)}"
 
 
 def find_column(table: Table | View, name: str) -> Column | None:

@@ -135,7 +135,7 @@ def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False
 def pg_get_ruledef(context: Context, oid: int, pretty: bool = False) -> str | None:
     for item in context.catalog.objects.values():
         if isinstance(item, AnyView) and rule_oid(item.oid) == oid:
-            name = f"{quote_identifier(object_ddl.schema_name(context.catalog, item))}.{quote_identifier(item.name)}"
+            name = object_ddl.qualified_name(context.catalog, item)
             query = object_ddl.view_definition(context, item).strip()
             return f'CREATE RULE "_RETURN" AS\n    ON SELECT TO {name} DO INSTEAD  {query}'
     return None
@@ -156,9 +156,7 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
         name = object_names.split_name(table)[-1]
         raise SqlError("42703", f'column "{column}" of relation "{name}" does not exist')
     sequence = catalog.derived(_sequences_by_column).get((item.oid, found.number))
-    if sequence is None:
-        return None
-    return f"{quote_identifier(object_ddl.schema_name(catalog, sequence))}.{quote_identifier(sequence.name)}"
+    return None if sequence is None else object_ddl.qualified_name(catalog, sequence)
 
 
 def _sequences_by_column(catalog: Catalog) -> dict[tuple[int, int], Sequence]:

@@ -25,13 +25,13 @@ from frontend.sql.system_catalog.relations import (
     OPERATOR_CLASS_OID,
     OPERATOR_FAMILY_OID,
     PROC_OID,
+    TYPE_OID,
     extension_operator_classes,
 )
 from frontend.sql.system_catalog.routines import LANGUAGE_CLASS_OID, LANGUAGES
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
 
-TYPE_OID = 1247
 PLPGSQL_EXTENSION_OID = 13002
 _DEFAULT_ACL_BASE = 0x80000000
 PLPGSQL = EXTENSIONS["plpgsql"]

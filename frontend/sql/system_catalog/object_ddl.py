@@ -53,6 +53,11 @@ def schema_name(catalog: Catalog, item: Relation | UserType) -> str:
     return schema.name
 
 
+def qualified_name(catalog: Catalog, item: Relation | UserType) -> str:
+    """Return the schema-qualified name, quoted where necessary."""
+    return f"{quote_identifier(schema_name(catalog, item))}.{quote_identifier(item.name)}"
+
+
 def is_visible(context: Context, item: Relation) -> bool:
     """Check whether the relation's unqualified name resolves to it under the search path."""
     found = context.catalog.relation_in(context.search_path, item.name)
@@ -63,7 +68,7 @@ def relation_text(context: Context, item: Relation) -> str:
     """Return the relation's name as SQL text, schema-qualified unless it is visible in the search path."""
     if is_visible(context, item):
         return quote_identifier(item.name)
-    return f"{quote_identifier(schema_name(context.catalog, item))}.{quote_identifier(item.name)}"
+    return qualified_name(context.catalog, item)
 
 
 def column_list(columns: Items[Column], numbers: Items[int]) -> str:
@@ -84,7 +89,7 @@ _VALUE = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*"|\bvalue\b""")
 def _with_short_types(context: Context, text: str) -> str:
     names = {}
     for item in context.catalog.types:
-        qualified = f"{quote_identifier(schema_name(context.catalog, item))}.{quote_identifier(item.name)}"
+        qualified = qualified_name(context.catalog, item)
         if qualified in text:
             names[qualified] = type_text(context, item.oid)
 
@@ -348,9 +353,7 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     """
     catalog = context.catalog
     table = catalog.table(index.table)
-    name = f"{quote_identifier(schema_name(catalog, table))}.{quote_identifier(table.name)}"
-    if not qualified:
-        name = relation_text(context, table)
+    name = qualified_name(catalog, table) if qualified else relation_text(context, table)
     if table.partition_key is not None:
         name = f"ONLY {name}"
     keys = [key_definition(context, table, part, readable=not qualified) for part in index.key]

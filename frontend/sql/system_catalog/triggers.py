@@ -47,7 +47,7 @@ def pg_get_triggerdef(context: Context, oid: int, pretty: bool = False) -> str |
         return None
     relation, trigger = found
     update = f"UPDATE OF {object_ddl.column_list(relation.columns, trigger.columns)}" if trigger.columns else "UPDATE"
-    qualified = f"{quote_identifier(object_ddl.schema_name(catalog, relation))}.{quote_identifier(relation.name)}"
+    qualified = object_ddl.qualified_name(catalog, relation)
     words = [
         "CREATE CONSTRAINT TRIGGER" if trigger.constraint else "CREATE TRIGGER",
         quote_identifier(trigger.name),

@@ -22,6 +22,7 @@ from frontend.sql.binder.row_filters import ONLY_SIMPLE, check_row_filter, inval
 from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.compiler.row_functions import row_test
 from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import without_repeats
 from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import RecordKind, implements, missing
@@ -193,17 +194,13 @@ _OPERATIONS = {"insert": "inserts", "update": "updates", "delete": "deletes", "t
 def _with_options(publication: Publication, options: Sequence[Option]) -> Publication:
     """Return the publication with the options `publish` and `publish_via_partition_root` applied."""
     changes: dict[str, bool] = {}
-    seen = set()
-    for option in options:
-        if option.name in seen:
-            raise SqlError("42601", "conflicting or redundant options", position=option.position)
+    for option in without_repeats(options):
         if option.name == "publish":
             changes |= _operations(option.value)
         elif option.name == "publish_via_partition_root":
             changes["via_root"] = boolean_option(option.name, option.value)
         else:
             raise SqlError("42601", f'unrecognized publication parameter: "{option.name}"')
-        seen.add(option.name)
     return msgspec.structs.replace(publication, **changes)
 
 
@@ -258,8 +255,7 @@ def _named(environment: DdlEnvironment, written: Sequence[ast.PublicationTable],
     for node in written:
         relation = names.look_up(environment, node.relation)
         if relation is None:
-            names.require_relation(environment, node.relation)
-        assert relation is not None
+            raise names.missing_relation(environment, node.relation)
         if isinstance(relation, Index):
             raise cannot_open_index(relation.name)
         before = found.get(relation.oid)

@@ -17,6 +17,7 @@ from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import DPU_PER_MINUTE, definitions
 from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import without_repeats
 from frontend.sql.ddl.arguments.setting_values import changed_settings, written_value
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import role_grants
@@ -132,11 +133,7 @@ def _denied(action: str, detail: str) -> SqlError:
 
 def _fields(environment: DdlEnvironment, options: Sequence[Option]) -> _Fields:
     fields: _Fields = {}
-    seen: set[str] = set()
-    for option in options:
-        if option.name in seen:
-            raise SqlError("42601", "conflicting or redundant options", position=option.position)
-        seen.add(option.name)
+    for option in without_repeats(options):
         flag = _FLAGS.get(option.name)
         if flag is not None:
             fields[flag] = option.value == "true"  # type: ignore[literal-required]

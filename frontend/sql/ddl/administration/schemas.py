@@ -18,6 +18,9 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Schema, is_temporary
 
+# The statements that create an element of a schema, in the order of their execution.
+_ELEMENTS = (ast.CreateSequence, ast.CreateTable, ast.CreateView, ast.CreateIndex, ast.CreateTrigger)
+
 
 def create_schema(
     environment: DdlEnvironment,
@@ -56,22 +59,12 @@ def _execution_rank(element: ast.Statement) -> int:
 
     This order allows an element to refer to one that is written after it.
     """
-    order = (
-        ast.CreateSequence,
-        ast.CreateTable,
-        ast.CreateView,
-        ast.CreateIndex,
-        ast.CreateTrigger,
-    )
-    return order.index(type(element)) if type(element) in order else len(order)
+    return _ELEMENTS.index(type(element)) if type(element) in _ELEMENTS else len(_ELEMENTS)
 
 
 def _inside(element: ast.Statement, schema: str) -> ast.Statement:
     """Qualify a schema element's name with the new schema. Raise 42P15 if it names another schema."""
-    if isinstance(
-        element,
-        ast.CreateTable | ast.CreateView | ast.CreateSequence | ast.CreateIndex | ast.CreateTrigger,
-    ):
+    if isinstance(element, _ELEMENTS):
         if element.relation.schema not in (None, schema):
             raise SqlError(
                 "42P15",

@@ -6,15 +6,17 @@ PostgreSQL and out-of-range values are rejected, so that a typo fails here as it
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from sys import float_info
+from typing import TypeVar
 
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean
 from frontend.sql.ddl.arguments.utility_options import boolean_option
-from frontend.sql.parser.ast import Option
+from frontend.sql.parser.ast import Option, SequenceOption
 
 _BOOLEAN = "boolean"
+_Named = TypeVar("_Named", Option, SequenceOption)
 _Range = tuple[float, float]
 
 _AUTOVACUUM: dict[str, str | _Range] = {
@@ -76,6 +78,16 @@ def without_oids(options: Sequence[Option]) -> list[Option]:
     if any(boolean_option(option.name, option.value) for option in said):
         raise SqlError("0A000", "tables declared WITH OIDS are not supported")
     return [option for option in options if option not in said]
+
+
+def without_repeats(options: Sequence[_Named]) -> Iterator[_Named]:
+    """Yield the options in order, and raise 42601 at the first one whose name has already occurred."""
+    seen = set()
+    for option in options:
+        if option.name in seen:
+            raise SqlError("42601", "conflicting or redundant options", position=option.position)
+        seen.add(option.name)
+        yield option
 
 
 def checked_options(options: Sequence[Option], known: dict[str, str | _Range]) -> dict[str, str]:

@@ -36,6 +36,7 @@ from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.table_rewrite import Row, entries_maker, index_key_text, table_writer
 from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types, row_key_columns, types_of
+from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
 from frontend.types.representations import checked_encoder
@@ -120,7 +121,7 @@ def key_text(view: Tables, key: bytes, value: bytes | None) -> str:
     for catalog in view.catalogs.by_database.values():
         for table in catalog.all_of(Table):
             if table.storage == storage:
-                name = f"{_qualified(catalog, table)} in database {catalog.database.name}"
+                name = f"{qualified_name(catalog, table)} in database {catalog.database.name}"
                 if value and not index_id:
                     try:
                         row = _row_text(table, table_decoder(table.columns)(value), plain_context(catalog))
@@ -131,10 +132,6 @@ def key_text(view: Tables, key: bytes, value: bytes | None) -> str:
                 kind = f"entry of index {index.name}" if index_id and index is not None else "row"
                 return f"the {kind} with the key 0x{key[keys.PREFIX_LENGTH :].hex()} of {name}"
     return f"the key 0x{key.hex()}"
-
-
-def _qualified(catalog: Catalog, table: Table) -> str:
-    return f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
 
 
 def _row_text(table: Table, row: Row, context: Context) -> str:
@@ -161,7 +158,7 @@ class _TableCheck:
         self._environment = cast(
             "DdlEnvironment", SimpleNamespace(draft=SimpleNamespace(catalog=catalog), context=self._context)
         )
-        self._name = _qualified(catalog, table)
+        self._name = qualified_name(catalog, table)
         self._decode, self._encode = table_decoder(table.columns), checked_encoder(table.columns)
         self._required = [column for column in table.columns if column.not_null and not column.dropped]
         self._indexes = [index for index in catalog.indexes_of(table) if index.is_maintained]

@@ -151,8 +151,7 @@ def _targets(environment: DdlEnvironment, node: ast.Vacuum, tag: str) -> list[Ta
             )
             continue
         for place, name in enumerate(target.columns):
-            if names.find_column(found, name) is None:
-                raise SqlError("42703", f'column "{name}" of relation "{found.name}" does not exist')
+            names.require_column(found, name)
             if name in target.columns[:place]:
                 raise SqlError("42701", f'column "{name}" of relation "{found.name}" appears more than once')
         if _may_maintain(environment, found, tag):

@@ -16,6 +16,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, definitions, parse_boolean
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import without_repeats
 from frontend.sql.ddl.arguments.routine_names import find_function, missing_part, require_routine, shown_signature
 from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.ddl.dependencies import DropTarget, Removal
@@ -97,11 +98,9 @@ def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
 
 def _options(clauses: ast.RoutineOptions, *, is_procedure: bool) -> dict[str, Any]:
     found: dict[str, Any] = {}
-    for option in clauses.options:
+    for option in without_repeats(clauses.options):
         if is_procedure and option.name not in ("as", "language", "security"):
             raise invalid("invalid attribute in procedure definition", option.position)
-        if option.name in found:
-            raise SqlError("42601", "conflicting or redundant options", position=option.position)
         if option.name in ("window", "support"):
             raise unsupported(f"{option.name.upper()} in the definition of a function", position=option.position)
         found[option.name] = option.value

@@ -359,8 +359,7 @@ def _drop_trigger(environment: DdlEnvironment, parts: list[str]) -> None:
     assert isinstance(relation, Table | View)
     if trigger.parent and isinstance(relation, Table):
         original = f"trigger {trigger.name} on table {environment.draft.catalog.table(relation.parent).name}"
-        message = f"cannot drop trigger {trigger.name} on table {relation.name} because {original} requires it"
-        raise SqlError("2BP01", message, hint=f"You can drop {original} instead.")
+        raise names.required_by(f"trigger {trigger.name} on table {relation.name}", original)
     put_triggers(environment, relation, [each for each in relation.triggers if each is not trigger])
 
 

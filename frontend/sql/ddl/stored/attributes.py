@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
 from frontend.sql.binder.types import Types
-from storage.catalog.objects import Column, CompositeType, Field, Table
+from storage.catalog.objects import Column, CompositeType, Field, Table, View
 from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
+
+
+WithColumns = TypeVar("WithColumns", bound=Table | View)
+
+
+def with_column(relation: WithColumns, column: Column) -> WithColumns:
+    """Return the relation with `column` in place of the column that has its number."""
+    columns = list(relation.columns)
+    columns[column.number - 1] = column
+    return msgspec.structs.replace(relation, columns=tuple(columns))
 
 
 def dropped_column(column: Column) -> Column:

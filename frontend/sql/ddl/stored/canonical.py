@@ -29,6 +29,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
+from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.types import oids
 from frontend.types.collations import collation_names, require_collation, written_collation
 from frontend.types.registry import is_known_type, type_by_oid
@@ -331,9 +332,7 @@ def write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
 def _qualified(catalog: Catalog, oid: int) -> str | None:
     """Return a relation's schema-qualified name, or None for a system relation, which needs no schema."""
     item = catalog.objects.get(oid)
-    if not isinstance(item, Relation):
-        return None
-    return f"{quote_identifier(catalog.objects[item.schema].name)}.{quote_identifier(item.name)}"
+    return qualified_name(catalog, item) if isinstance(item, Relation) else None
 
 
 class _Printer:

@@ -7,7 +7,7 @@ rewriting tables.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -113,7 +113,7 @@ def _bind(
     kind: ExpressionKind,
     *,
     table: Table | None = None,
-    target: tuple[str, int, int] | None = None,
+    target: Column | None = None,
     search_path: Sequence[str] | None = None,
 ) -> BoundExpression:
     return bind_expression(
@@ -123,9 +123,13 @@ def _bind(
         environment.context,
         kind,
         table=table,
-        target=target,
+        target=None if target is None else (target.name, target.type, target.typmod),
         system=registry,
     )
+
+
+def _bind_stored(environment: DdlEnvironment, text: str, table: Table, target: Column | None = None) -> BoundExpression:
+    return _bind(environment, stored(environment, text), "USING", table=table, target=target, search_path=STORED_PATH)
 
 
 def _described(
@@ -164,7 +168,7 @@ def bind_default(
             qualified, and is bound with only pg_catalog in the search path.
     """
     path = None if source is None else STORED_PATH
-    bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod), search_path=path)
+    bound = _bind(environment, node, "DEFAULT", target=column, search_path=path)
     return _described(bound, node, environment, None)
 
 
@@ -177,7 +181,7 @@ def parameter_default(environment: DdlEnvironment, node: ast.Expression, type_oi
     bound = _bind(environment, node, "DEFAULT")
     if type_oid not in POLYMORPHIC:
         try:
-            bound = _bind(environment, node, "DEFAULT", target=("", type_oid, -1))
+            bound = _bind(environment, node, "DEFAULT", target=Column(number=1, name="", type=type_oid))
         except SqlError as error:
             wanted, given = map(Types(environment.draft.catalog).name, (type_oid, bound.expression.type))
             message = f"argument of DEFAULT must be type {wanted}, not type {given}"
@@ -187,7 +191,7 @@ def parameter_default(environment: DdlEnvironment, node: ast.Expression, type_oi
 
 def value_for(environment: DdlEnvironment, node: ast.Expression, table: Table, column: Column) -> Any:
     """Evaluate an expression without column references now, and cast it to the type of `column`."""
-    bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod))
+    bound = _bind(environment, node, "DEFAULT", target=column)
     if isinstance(bound.expression, logical.Constant):
         return bound.expression.value
     check_functions(environment.context, bound.functions)
@@ -202,8 +206,7 @@ def bind_row_expression(
     column: Column | None,
 ) -> BoundText:
     """Bind a CHECK, generation expression (of `column`), index key or index predicate over a table row."""
-    wanted = None if column is None else (column.name, column.type, column.typmod)
-    return _described(_bind(environment, node, kind, table=table, target=wanted), node, environment, table)
+    return _described(_bind(environment, node, kind, table=table, target=column), node, environment, table)
 
 
 def bind_using(
@@ -215,7 +218,7 @@ def bind_using(
         SqlError: 42804 if there is no assignment cast to the target type.
     """
     try:
-        bound = _bind(environment, node, "USING", table=table, target=(target.name, target.type, target.typmod))
+        bound = _bind(environment, node, "USING", table=table, target=target)
     except SqlError as error:
         if error.sqlstate != "42804":
             raise
@@ -236,16 +239,13 @@ def bind_using(
 
 def columns_of_text(environment: DdlEnvironment, text: str, table: Table) -> set[int]:
     """Return the attribute numbers of the table columns that a stored expression reads."""
-    bound = _bind(environment, stored(environment, text), "USING", table=table, search_path=STORED_PATH)
-    return set(bound.columns_used)
+    return set(_bind_stored(environment, text, table).columns_used)
 
 
 def volatility_of_text(environment: DdlEnvironment, text: str, column: Column) -> str:
     """Return the volatility of a stored default: "i" (immutable), "s" (stable) or "v" (volatile)."""
-    target = (column.name, column.type, column.typmod)
-    return _volatility(
-        _bind(environment, stored(environment, text), "DEFAULT", target=target, search_path=STORED_PATH).expression
-    )
+    bound = _bind(environment, stored(environment, text), "DEFAULT", target=column, search_path=STORED_PATH)
+    return _volatility(bound.expression)
 
 
 def row_function(
@@ -256,26 +256,22 @@ def row_function(
     Args:
         targets: The columns that the values are assigned to, if the values must be cast to the column types.
     """
-    bound = []
-    for place, text in enumerate(texts):
-        column = None if targets is None else targets[place]
-        target = None if column is None else (column.name, column.type, column.typmod)
-        bound.append(
-            _bind(environment, stored(environment, text), "USING", table=table, target=target, search_path=STORED_PATH)
-        )
+    bound = [
+        _bind_stored(environment, text, table, None if targets is None else targets[place])
+        for place, text in enumerate(texts)
+    ]
     check_functions(environment.context, {oid for one in bound for oid in one.functions})
     return row_values(table, [one.expression for one in bound], environment.context)
 
 
 def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) -> bool:
     """Check whether the value of a stored expression depends only on the table's row."""
-    bound = _bind(environment, stored(environment, text), "USING", table=table, search_path=STORED_PATH)
-    return _volatility(bound.expression) == "i"
+    return _volatility(_bind_stored(environment, text, table).expression) == "i"
 
 
 def calls_function(environment: DdlEnvironment, text: str, table: Table) -> bool:
     """Check whether a stored expression calls any function other than that of a built-in operator or cast."""
-    bound = _bind(environment, stored(environment, text), "USING", table=table, search_path=STORED_PATH)
+    bound = _bind_stored(environment, text, table)
     called = {item.proc_oid for item in walk(bound.expression) if isinstance(item, logical.Call)}
     return not called <= {each.function for each in all_operators()} or may_call_routine(
         environment.draft.catalog, text
@@ -300,14 +296,7 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     spelling.row_security, spelling.spelling = False, ResolvedShorthand()
     bind_query(spelling, tree, None).finish()
     spell_out(tree, spelling)
-    uses = {
-        (source.table.oid, attribute)
-        for source, attribute in binding.provenance.values()
-        if isinstance(source, TableSource)
-        and attribute > 0
-        and attribute in source.named
-        and source.table.oid in relations
-    } | binding.row_fields
+    uses = named_columns(binding, relations)
     environment.draft.rely_on(*[oid for oid, _ in binding.row_fields if oid in catalog.objects])
     columns = tuple(
         logical.Column(
@@ -321,3 +310,12 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     )
     keys = tuple(sorted(binding.constraints))
     return BoundView(deparse_query(tree), columns, tuple(relations), tuple(sorted(uses)), keys)
+
+
+def named_columns(binding: StatementBinding, relations: Container[int]) -> set[tuple[int, int]]:
+    """Return the OID and number of each row field, and of each column of `relations`, that a statement names."""
+    return binding.row_fields | {
+        (source.table.oid, number)
+        for source, number in binding.provenance.values()
+        if isinstance(source, TableSource) and number > 0 and number in source.named and source.table.oid in relations
+    }

@@ -10,9 +10,9 @@ from frontend.builtin.lookup import is_routine
 from frontend.errors import unsupported
 from frontend.sql import binder
 from frontend.sql.binder.references import parameters_of
-from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
 from frontend.sql.ddl.stored.canonical import spell_out
+from frontend.sql.ddl.stored.expressions import named_columns
 from frontend.sql.ddl.stored.view_text import name_subqueries, qualify_expression
 from frontend.sql.deparse.stored_text import body_text
 from frontend.sql.parser import ast
@@ -54,14 +54,7 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
             oid for kind, oid in binding.spelling.literals.values() if kind == oids.REGCLASS and oid in catalog.objects
         }
         constraints |= binding.constraints
-        columns |= binding.row_fields | {
-            (source.table.oid, number)
-            for source, number in binding.provenance.values()
-            if isinstance(source, TableSource)
-            and number > 0
-            and number in source.named
-            and source.table.oid in relations
-        }
+        columns |= named_columns(binding, relations)
     environment.draft.rely_on(*used)
     body = body_text(statements, is_return=routine.body[:6].lower() == "return")
     return replace(

@@ -78,21 +78,22 @@ def with_constraint(table: Table, constraint: Constraint) -> Table:
     return msgspec.structs.replace(table, constraints=tuple(ordered))
 
 
+def with_replaced(table: Table, constraint: Constraint) -> Table:
+    """Return the table with `constraint` in place of the constraint that has its OID."""
+    replaced = [constraint if each.oid == constraint.oid else each for each in table.constraints]
+    return msgspec.structs.replace(table, constraints=tuple(replaced))
+
+
 def with_validated(table: Table, constraint: Constraint) -> Table:
     """Return the table with one of its constraints marked as validated."""
-    valid = msgspec.structs.replace(constraint, validated=True)
-    return msgspec.structs.replace(
-        table, constraints=tuple(valid if item.oid == valid.oid else item for item in table.constraints)
-    )
+    return with_replaced(table, msgspec.structs.replace(constraint, validated=True))
 
 
-def constraint_is_taken(environment: DdlEnvironment, table: Table, name: str) -> bool:
-    """Check whether a constraint in the table's schema has this name.
-
-    Like PostgreSQL, Boreal avoids such names when it generates a constraint name.
-    """
+def choose_name(environment: DdlEnvironment, table: Table, addition: str | None, label: str) -> str:
+    """Generate a constraint name. Like PostgreSQL, avoid the names of all table constraints in the schema."""
     tables = [item for item in environment.draft.catalog.all_of(Table) if item.schema == table.schema]
-    return any(constraint.name == name for item in tables for constraint in item.constraints)
+    taken = {constraint.name for item in tables for constraint in item.constraints}
+    return names.choose_name(table.name, addition, label, taken.__contains__)
 
 
 # ── keys ────────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -137,12 +138,12 @@ def install_key(environment: DdlEnvironment, table: Table, index: Index, constra
     if primary and (fresh or (yield from table_rewrite.is_empty(environment, changed))):
         if not fresh:  # Older snapshots and other transactions may still see rows in the old storage.
             changed = table_rewrite.in_new_storage(environment, changed, only_moves=True)
-        changed = msgspec.structs.replace(_not_null(changed, index), next_index_id=table.next_index_id)
+        changed = msgspec.structs.replace(with_not_null(changed, index), next_index_id=table.next_index_id)
         environment.draft.put(*table_rewrite.under_primary_key(environment, changed))
     elif not fresh:
         yield from table_rewrite.build_index(environment, changed, index)
         if primary:
-            changed = _not_null(changed, index)
+            changed = with_not_null(changed, index)
             environment.draft.put(changed)
             if not ENABLED.late_keys:
                 for _ in make_readable(environment.transaction):
@@ -162,7 +163,7 @@ def _key_constraint(index: Index, node: ast.Constraint) -> Constraint:
     )
 
 
-def _not_null(table: Table, index: Index) -> Table:
+def with_not_null(table: Table, index: Index) -> Table:
     """Return the table with the key columns of `index` marked NOT NULL."""
     numbers = {part.number for part in index.key}
     marked = [
@@ -223,14 +224,13 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
         environment.context.notice(
             "00000", f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{found.name}" to "{name}"'
         )
-        if catalog.relation(table.schema, name) is not None:
-            raise names.duplicate_relation(name)
+        names.check_free_name(environment, table.schema, name)
     if primary and found.nulls_not_distinct:
         raise SqlError("42P16", "primary keys cannot use NULLS NOT DISTINCT indexes")
     constraint_oid = environment.draft.new_oid(table.oid)
     index = msgspec.structs.replace(found, name=name, constraint=constraint_oid, primary_added_later=primary)
     changed = with_constraint(table, _key_constraint(index, node))
-    environment.draft.put(_not_null(changed, index) if primary else changed, index)
+    environment.draft.put(with_not_null(changed, index) if primary else changed, index)
     if primary:
         columns = [table.columns[number - 1] for number in sorted({part.number for part in found.key})]
         yield from table_rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
@@ -288,9 +288,7 @@ def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, 
     if name is None:
         used = sorted(bound.columns)
         column = table.columns[used[0] - 1].name if len(used) == 1 else None
-        name = names.choose_name(
-            table.name, column, "check", lambda candidate: constraint_is_taken(environment, table, candidate)
-        )
+        name = choose_name(environment, table, column, "check")
     constraint = Constraint(
         oid=environment.draft.new_oid(table.oid),
         name=name,
@@ -335,12 +333,7 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     _require_references(environment, found, referenced)
     name = node.name
     if name is None:
-        name = names.choose_name(
-            table.name,
-            names.index_name_addition(column.name for column in columns),
-            "fkey",
-            lambda candidate: constraint_is_taken(environment, table, candidate),
-        )
+        name = choose_name(environment, table, names.index_name_addition(column.name for column in columns), "fkey")
     for column in columns:
         _check_generated_action(column, reference)
     _check_types(environment, name, columns, referenced)
@@ -419,22 +412,12 @@ def referenced_by(table: Table, other: int) -> Table:
     return msgspec.structs.replace(table, referenced_by=(*table.referenced_by, other))
 
 
-def without_reference(environment: DdlEnvironment, table: Table, referenced_oid: int) -> None:
-    """Remove `table` from the referenced table's `referenced_by` after one of its foreign keys is dropped.
-
-    The entry is kept if another foreign key of `table` references the same table.
-    """
+def forget_reference(environment: DdlEnvironment, table_oid: int, referenced_oid: int) -> None:
+    """Remove a table from `referenced_by` of a table to which it no longer has a foreign key."""
     current = environment.draft.catalog.objects.get(referenced_oid)
-    if not isinstance(current, Table):
-        return
-    still = environment.draft.catalog.objects.get(table.oid)
-    if isinstance(still, Table) and any(
-        constraint.kind == "f" and constraint.foreign_table == referenced_oid for constraint in still.constraints
-    ):
-        return
-    environment.draft.put(
-        msgspec.structs.replace(current, referenced_by=tuple(oid for oid in current.referenced_by if oid != table.oid))
-    )
+    if isinstance(current, Table):
+        others = tuple(oid for oid in current.referenced_by if oid != table_oid)
+        environment.draft.put(msgspec.structs.replace(current, referenced_by=others))
 
 
 def _foreign_column(table: Table, name: str) -> Column:

@@ -25,7 +25,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import index_jobs, table_rewrite, vector_indexes
-from frontend.sql.ddl.table_parts.columns import resolve_collation
+from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES, resolve_collation
 from frontend.sql.executor.key_types import has_same_equality
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -186,8 +186,8 @@ def index_record(
     where = None if predicate is None else _predicate_text(environment, table, predicate)
     if name is None:
         name = choose_index_name(environment, table, elements, including, label)
-    elif environment.draft.catalog.relation(table.schema, name) is not None:
-        raise names.duplicate_relation(name)
+    else:
+        names.check_free_name(environment, table.schema, name)
     return Index(
         oid=environment.draft.new_oid(table.oid),
         name=name,
@@ -290,6 +290,20 @@ def choose_index_name(
     return names.choose_name(table.name, names.index_name_addition(columns), label, is_taken)
 
 
+def choose_copy_name(
+    environment: DdlEnvironment, table: Table, key: Sequence[KeyPart], include: Sequence[int], label: str
+) -> str:
+    """Choose the name for a copy of another table's index. The column numbers are those of `table`."""
+    elements = [
+        element_of(table.columns[part.number - 1].name)
+        if part.expression is None
+        else ast.IndexElement(expression=expressions.stored(environment, part.expression))
+        for part in key
+    ]
+    including = [element_of(table.columns[number - 1].name) for number in include]
+    return choose_index_name(environment, table, elements, including, label)
+
+
 def _expression_name(expression: ast.Expression | None) -> str:
     """Return an expression's part of a generated index name: its function, the cast column, or "expr"."""
     match expression:
@@ -326,7 +340,7 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
     if name is not None:
         column = names.find_column(table, name)
         if column is None:
-            if name in ("ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"):
+            if name in SYSTEM_COLUMN_NAMES:
                 raise SqlError("0A000", "index creation on system columns is not supported")
             raise SqlError("42703", f'column "{name}" does not exist')
         number, type_oid, typmod, own = column.number, column.type, column.typmod, column.collation
@@ -390,13 +404,7 @@ def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
             type but Boreal cannot.
     """
     if not default_operator_class(types.plain(type_oid), method):
-        raise SqlError(
-            "42704",
-            f'data type {types.name(type_oid)} has no default operator class for access method "{method}"',
-            hint=(
-                "You must specify an operator class for the index or define a default operator class for the data type."
-            ),
-        )
+        raise vector_indexes.no_default_class(types.name(type_oid), method)
     if not keys.is_indexable(type_oid) and (method in ("btree", "hash") or form_of(type_oid) not in _SEARCH_TYPES):
         hint = "To search it with @@, create the index USING gin." if form_of(type_oid) == oids.TSVECTOR else None
         shown = "B-tree" if method == "btree" else method

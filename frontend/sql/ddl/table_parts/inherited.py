@@ -12,10 +12,8 @@ from msgspec.structs import replace
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Work
-from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import constraints, indexes, table_rewrite
-from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Relation, Table
@@ -55,13 +53,6 @@ def to_partitions(environment: DdlEnvironment, oid: int, added: Index | Constrai
 
 def _owner(table: Table, index: Index) -> Constraint | None:
     return next((each for each in table.constraints if each.oid == index.constraint), None)
-
-
-def with_replaced(table: Table, constraint: Constraint) -> Table:
-    """Return the table with a new version of one of its constraints."""
-    return replace(
-        table, constraints=tuple([constraint if each.oid == constraint.oid else each for each in table.constraints])
-    )
 
 
 # ── indexes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -108,19 +99,12 @@ def _inherit_index(
             return
     if index.primary and child.primary_key is not None:
         raise SqlError("42P16", f'multiple primary keys for table "{child.name}" are not allowed')
-    elements = [
-        indexes.element_of(child.columns[part.number - 1].name)
-        if part.expression is None
-        else ast.IndexElement(expression=expressions.stored(environment, part.expression))
-        for part in wanted.key
-    ]
-    including = [indexes.element_of(child.columns[number - 1].name) for number in wanted.include]
     label = "pkey" if index.primary else "idx" if owner is None else "key"
     copy = replace(
         wanted,
         constraint=0 if owner is None else draft.new_oid(child_oid),
         oid=draft.new_oid(child_oid),
-        name=indexes.choose_index_name(environment, child, elements, including, label),
+        name=indexes.choose_copy_name(environment, child, wanted.key, wanted.include, label),
         version=0,
         owner=child.owner,
         comment=None,
@@ -152,7 +136,7 @@ def _link(environment: DdlEnvironment, index: Index, found: Index) -> None:
     child = environment.draft.catalog.table(found.table)
     environment.draft.put(replace(found, parent=index.oid))
     if index.constraint and (owner := _owner(child, found)) is not None:
-        environment.draft.put(with_replaced(child, replace(owner, parent=index.constraint)))
+        environment.draft.put(constraints.with_replaced(child, replace(owner, parent=index.constraint)))
 
 
 def attach_index(environment: DdlEnvironment, index: Index, found: Relation) -> None:
@@ -227,14 +211,12 @@ def _inherit_constraint(
     )
     found = _equivalent_constraint(draft.catalog, child, wanted)
     if found is not None:
-        draft.put(with_replaced(child, replace(found, parent=constraint.oid)))
+        draft.put(constraints.with_replaced(child, replace(found, parent=constraint.oid)))
         return
     name = wanted.name
     if any(each.name == name for each in child.constraints):
         addition = names.index_name_addition(child.columns[number - 1].name for number in columns)
-        name = names.choose_name(
-            child.name, addition, "fkey", lambda each: constraints.constraint_is_taken(environment, child, each)
-        )
+        name = constraints.choose_name(environment, child, addition, "fkey")
     copy = replace(wanted, oid=draft.new_oid(child_oid), name=name)
     draft.put(constraints.with_constraint(child, copy))
     if copy.kind == "f":

@@ -17,9 +17,11 @@ from frontend.builtin.keywords import quote_literal
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import without_repeats
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.parser import ast
+from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.types import oids
 from storage.catalog.objects import Sequence, Table, View, is_temporary
 
@@ -39,7 +41,7 @@ SERIAL_TYPES = {
 
 def next_value_expression(environment: DdlEnvironment, sequence: Sequence) -> str:
     """Return the nextval(…) call that the catalog stores as a serial column's default."""
-    return f"nextval({quote_literal(names.qualified(environment, sequence))}::regclass)"
+    return f"nextval({quote_literal(qualified_name(environment.draft.catalog, sequence))}::regclass)"
 
 
 def new_sequence(
@@ -71,7 +73,7 @@ def _with_options(
     *,
     new: bool,
 ) -> Sequence:
-    given = _given(options)
+    given: dict[str, Any] = {option.name: option.value for option in without_repeats(options)}
     type_oid = sequence.type
     if "as" in given:
         type_name = given["as"]
@@ -112,16 +114,6 @@ def _check_within(option: str, value: int, minimum: int, maximum: int) -> None:
         raise SqlError("22023", f"{option} value ({value}) cannot be less than MINVALUE ({minimum})")
     if value > maximum:
         raise SqlError("22023", f"{option} value ({value}) cannot be greater than MAXVALUE ({maximum})")
-
-
-def _given(options: Items[ast.SequenceOption]) -> dict[str, Any]:
-    """Return the option values by name. Raise 42601 for a repeated option."""
-    given: dict[str, Any] = {}
-    for option in options:
-        if option.name in given:
-            raise SqlError("42601", "conflicting or redundant options", position=option.position)
-        given[option.name] = option.value
-    return given
 
 
 def _bounds(sequence: Sequence, given: dict[str, Any], type_oid: int, ascending: bool, new: bool) -> tuple[int, int]:
@@ -174,7 +166,6 @@ def owned_sequence(
     options: Items[ast.SequenceOption] = (),
 ) -> Sequence:
     """Build the sequence of a serial or identity column, named by PostgreSQL's rule or by SEQUENCE NAME."""
-    catalog = environment.draft.catalog
     schema_oid, name = table.schema, None
     for option in options:
         if option.name == "sequence name":
@@ -189,8 +180,8 @@ def owned_sequence(
     if name is None:
         is_taken = names.relation_is_taken(environment, schema_oid, (table.name,))
         name = names.choose_name(table.name, column_name, "seq", is_taken)
-    elif catalog.relation(schema_oid, name) is not None:
-        raise names.duplicate_relation(name)
+    else:
+        names.check_free_name(environment, schema_oid, name)
     rest = [option for option in options if option.name != "sequence name"]
     sequence = new_sequence(environment, schema_oid, name, rest, owner=table.owner, type_oid=type_oid)
     return msgspec.structs.replace(
@@ -219,10 +210,7 @@ def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
 def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> str:
     """Execute CREATE SEQUENCE."""
     schema = names.creation_schema(environment, node.relation, node.persistence)
-    if environment.draft.catalog.relation(schema.oid, node.relation.name) is not None:
-        names.report_duplicate(
-            environment, "42P07", f'relation "{node.relation.name}" already exists', skips=node.if_not_exists
-        )
+    if not names.check_free_name(environment, schema.oid, node.relation.name, skips=node.if_not_exists):
         return "CREATE SEQUENCE"
     owner = names.current_role_oid(environment)
     sequence = new_sequence(environment, schema.oid, node.relation.name, node.options, owner=owner)
@@ -243,11 +231,7 @@ def alter_sequence(environment: DdlEnvironment, node: ast.AlterSequence) -> str:
     if not isinstance(found, Sequence):
         raise names.not_a(found, "sequence")
     if any(option.name == "owned by" for option in node.options) and is_identity(environment, found):
-        raise SqlError(
-            "0A000",
-            "cannot change ownership of identity sequence",
-            detail=f'Sequence "{found.name}" is linked to table "{_owner_name(environment, found)}".',
-        )
+        raise linked_error(environment, found, "cannot change ownership of identity sequence")
     environment.draft.put(altered(environment, found, node.options))
     return "ALTER SEQUENCE"
 
@@ -276,5 +260,7 @@ def is_identity(environment: DdlEnvironment, sequence: Sequence) -> bool:
     return any(column.identity and column.sequence == sequence.oid for column in table.columns)
 
 
-def _owner_name(environment: DdlEnvironment, sequence: Sequence) -> str:
-    return environment.draft.catalog.objects[sequence.owned_by_table].name
+def linked_error(environment: DdlEnvironment, sequence: Sequence, message: str) -> SqlError:
+    """Return the error for a change that would separate an owned sequence from its table."""
+    table = environment.draft.catalog.objects[sequence.owned_by_table]
+    return SqlError("0A000", message, detail=f'Sequence "{sequence.name}" is linked to table "{table.name}".')

@@ -296,16 +296,11 @@ def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row:
 def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:
     """Build error 23505 for a row whose key in a new unique index is duplicated."""
     is_shown = may_reveal_values(environment.context.principal, table, [part.number for part in index.key])
-    return SqlError(
-        "23505",
-        f'could not create unique index "{index.name}"',
-        detail=f"Key {index_key_text(environment, table, index, row)} is duplicated."
-        if is_shown
-        else "Duplicate keys exist.",
-        schema=names.schema_of(environment, table).name,
-        table=table.name,
-        constraint=index.name,
+    detail = (
+        f"Key {index_key_text(environment, table, index, row)} is duplicated." if is_shown else "Duplicate keys exist."
     )
+    message = f'could not create unique index "{index.name}"'
+    return names.table_error(environment, table, "23505", message, detail=detail, constraint=index.name)
 
 
 # ── rewriting ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -457,13 +452,8 @@ def while_rewriting(error: SqlError, table: Table) -> SqlError:
 
 def contains_null(environment: DdlEnvironment, table: Table, column: Column) -> SqlError:
     """Build error 23502 for a column that contains NULL and is being made NOT NULL."""
-    return SqlError(
-        "23502",
-        f'column "{column.name}" of relation "{table.name}" contains null values',
-        schema=names.schema_of(environment, table).name,
-        table=table.name,
-        column=column.name,
-    )
+    message = f'column "{column.name}" of relation "{table.name}" contains null values'
+    return names.table_error(environment, table, "23502", message, column=column.name)
 
 
 def is_empty(environment: DdlEnvironment, table: Table) -> Generator[Batch, None, bool]:
@@ -503,13 +493,8 @@ def validate_check(environment: DdlEnvironment, table: Table, constraint: Constr
     for chunk in table_rows(environment, table):
         for _, row in chunk:
             if compute(row)[0] is False:
-                raise SqlError(
-                    "23514",
-                    f'check constraint "{constraint.name}" of relation "{table.name}" is violated by some row',
-                    schema=names.schema_of(environment, table).name,
-                    table=table.name,
-                    constraint=constraint.name,
-                )
+                message = f'check constraint "{constraint.name}" of relation "{table.name}" is violated by some row'
+                raise names.table_error(environment, table, "23514", message, constraint=constraint.name)
         yield _YIELD
 
 
@@ -568,11 +553,5 @@ def validate_foreign_key(
 
 
 def _violates(environment: DdlEnvironment, table: Table, constraint: Constraint, detail: str) -> SqlError:
-    return SqlError(
-        "23503",
-        f'insert or update on table "{table.name}" violates foreign key constraint "{constraint.name}"',
-        detail=detail,
-        schema=names.schema_of(environment, table).name,
-        table=table.name,
-        constraint=constraint.name,
-    )
+    message = f'insert or update on table "{table.name}" violates foreign key constraint "{constraint.name}"'
+    return names.table_error(environment, table, "23503", message, detail=detail, constraint=constraint.name)

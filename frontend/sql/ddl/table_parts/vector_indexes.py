@@ -23,12 +23,7 @@ def checked_class(catalog: Catalog, element: ast.IndexElement, method: str, type
     default = "vector_l2_ops" if (method, type_name) == ("ivfflat", "vector") else None
     name = element.opclass[-1] if element.opclass else default
     if name is None:
-        raise SqlError(
-            "42704",
-            f'data type {types.name(type_oid)} has no default operator class for access method "{method}"',
-            hint="You must specify an operator class for the index or define a default operator class for the "
-            "data type.",
-        )
+        raise no_default_class(types.name(type_oid), method)
     if (method, name) not in VECTOR_CLASSES:
         raise SqlError("42704", f'operator class "{name}" does not exist for access method "{method}"')
     if not name.startswith(f"{type_name}_") or type_name not in _DIMENSIONS_MAX:
@@ -40,3 +35,10 @@ def checked_class(catalog: Catalog, element: ast.IndexElement, method: str, type
     if typmod > (most := _DIMENSIONS_MAX[type_name]):
         raise SqlError("54000", f"column cannot have more than {most} dimensions for {method} index")
     return None if name == default else name
+
+
+def no_default_class(type_name: str, method: str) -> SqlError:
+    """Return the error for a key that needs an explicit operator class."""
+    message = f'data type {type_name} has no default operator class for access method "{method}"'
+    hint = "You must specify an operator class for the index or define a default operator class for the data type."
+    return SqlError("42704", message, hint=hint)

@@ -23,6 +23,7 @@ from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import constraints, index_jobs, table_rewrite
+from frontend.sql.ddl.table_parts.sequences import linked_error
 from frontend.sql.ddl.tables import alter_columns, alter_partitioned, partitions, policies, storage_options
 from frontend.sql.ddl.tables.views import put_view
 from frontend.sql.parser import ast
@@ -111,7 +112,8 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
     if found is None:
         return tag
     names.require_owner(environment, found)
-    _check_kind(node, found)
+    if node.kind not in ("table", found.kind_name):  # ALTER TABLE accepts all kinds of relations.
+        raise names.not_a(found, node.kind)
     if isinstance(found, Table):
         names.require_no_pending(environment, found, "ALTER TABLE")
     for action in node.actions:
@@ -138,14 +140,6 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
         # Later statements rely on the object being absent, even if IF EXISTS dropped nothing.
         environment.draft.hold(found)
     return tag
-
-
-def _check_kind(node: ast.AlterTable, found: Relation) -> None:
-    """Raise 42809 if the relation is not of the kind that the statement names. ALTER TABLE accepts all."""
-    kinds = {"index": Index, "view": View, "materialized view": MaterializedView, "sequence": Sequence}
-    wanted = kinds.get(node.kind)
-    if wanted is not None and not isinstance(found, wanted):
-        raise names.not_a(found, node.kind)
 
 
 def _check_applies(found: Relation, action: Action) -> None:
@@ -183,8 +177,7 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
     found = next((item for item in table.constraints if item.name == action.name), None)
     if (trigger := triggers.constraint_trigger(table, action.name or "")) is not None:
         owner = f"trigger {trigger.name} on table {table.name}"
-        message = f"cannot drop constraint {action.name} on table {table.name} because {owner} requires it"
-        raise SqlError("2BP01", message, hint=f"You can drop {owner} instead.")
+        raise names.required_by(f"constraint {action.name} on table {table.name}", owner)
     if found is None:
         names.report_missing(
             environment,
@@ -249,11 +242,7 @@ def _alter_constraint(environment: DdlEnvironment, oid: int, action: Action) -> 
         deferrable=action.constraint.deferrable,
         initially_deferred=action.constraint.initially_deferred,
     )
-    environment.draft.put(
-        msgspec.structs.replace(
-            table, constraints=tuple(changed if item.oid == changed.oid else item for item in table.constraints)
-        )
-    )
+    environment.draft.put(constraints.with_replaced(table, changed))
 
 
 # ── the relation itself ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -278,11 +267,7 @@ def _set_owner(environment: DdlEnvironment, oid: int, action: Action) -> None:
     elif isinstance(relation, Sequence) and relation.owned_by_table:
         table = draft.catalog.objects[relation.owned_by_table]
         if table.owner != owner:
-            raise SqlError(
-                "0A000",
-                f'cannot change owner of sequence "{relation.name}"',
-                detail=f'Sequence "{relation.name}" is linked to table "{table.name}".',
-            )
+            raise linked_error(environment, relation, f'cannot change owner of sequence "{relation.name}"')
     draft.put(*changed)
 
 

@@ -21,6 +21,7 @@ from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.names import report_duplicate, report_missing
 from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.stored.attributes import with_column
 from frontend.sql.ddl.table_parts import constraints, table_rewrite
 from frontend.sql.ddl.table_parts.columns import (
     COLUMNS_MAX,
@@ -46,13 +47,6 @@ if TYPE_CHECKING:
 
     Action = ast.AlterTableAction
     Handler = Callable[[DdlEnvironment, int, Action], Work]
-
-
-def with_column(table: Table, column: Column) -> Table:
-    """Return a copy of the table record in which `column` replaces the column with the same number."""
-    columns = list(table.columns)
-    columns[column.number - 1] = column
-    return msgspec.structs.replace(table, columns=tuple(columns))
 
 
 # ── adding and dropping ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -98,12 +92,10 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
     if column.generated:
         compute = expressions.row_function(environment, [column.default or "NULL"], after, [column])
     elif column.identity:
-        sequence = draft.catalog.objects[column.sequence]
-        assert isinstance(sequence, Sequence)
         context = environment.context
 
         def compute(_: Row) -> tuple[Any, ...]:
-            return (context.sequence_functions.next_identity_value(sequence.oid),)
+            return (context.sequence_functions.next_identity_value(column.sequence),)
     elif default is not None:
         volatility = expressions.volatility_of_text(environment, default, column)
         compute = expressions.row_function(environment, [default], after, [column])
@@ -169,9 +161,7 @@ def _set_default(environment: DdlEnvironment, oid: int, action: Action) -> None:
     if action.expression is not None:
         bound = expressions.bind_default(environment, action.expression, column)
         text = None if bound.is_null else bound.text
-    columns = list(relation.columns)
-    columns[column.number - 1] = msgspec.structs.replace(column, default=text)
-    environment.draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
+    environment.draft.put(with_column(relation, msgspec.structs.replace(column, default=text)))
 
 
 @as_generator

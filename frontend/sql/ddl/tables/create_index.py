@@ -39,11 +39,11 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     check_method(node.method, unique=node.unique)
     method = cast(IndexMethod, node.method or "btree")
     check_features(method, node.elements, node.including)
-    schema = names.schema_of(environment, found)
     for each in [found] if node.only else subtree(environment.draft.catalog, found):
         environment.context.principal.require_schema(names.schema_of(environment, each), "C")
-    if node.name is not None and environment.draft.catalog.relation(schema.oid, node.name) is not None:
-        names.report_duplicate(environment, "42P07", f'relation "{node.name}" already exists', skips=node.if_not_exists)
+    if node.name is not None and not names.check_free_name(
+        environment, found.schema, node.name, skips=node.if_not_exists
+    ):
         return "CREATE INDEX"
     # A job starts after COMMIT, which a rollback-only session never reaches.
     is_job = (node.concurrently or node.asynchronous) and not (

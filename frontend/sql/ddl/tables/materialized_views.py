@@ -26,6 +26,7 @@ from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.table_rewrite import RowSink, as_owner, while_rewriting
 from frontend.sql.ddl.tables.tables import query_columns
 from frontend.sql.parser import ast
+from frontend.sql.system_catalog.object_ddl import qualified_name
 from storage.catalog.objects import MaterializedView, Table, is_temporary
 
 
@@ -37,10 +38,7 @@ def create_materialized_view(environment: DdlEnvironment, node: ast.CreateMateri
         raise SqlError("0A000", "materialized views must not use temporary tables or views")
     schema = names.creation_schema(environment, node.relation)
     draft = environment.draft
-    if draft.catalog.relation(schema.oid, node.relation.name) is not None:
-        names.report_duplicate(
-            environment, "42P07", f'relation "{node.relation.name}" already exists', skips=node.if_not_exists
-        )
+    if not names.check_free_name(environment, schema.oid, node.relation.name, skips=node.if_not_exists):
         return "CREATE MATERIALIZED VIEW"
     columns = query_columns(environment, node.columns, query.columns)
     owner = names.current_role_oid(environment)
@@ -107,7 +105,7 @@ def _check_concurrently(environment: DdlEnvironment, view: MaterializedView, *, 
     ):
         raise SqlError(
             "55000",
-            f'cannot refresh materialized view "{names.qualified(environment, view)}" concurrently',
+            f'cannot refresh materialized view "{qualified_name(environment.draft.catalog, view)}" concurrently',
             hint="Create a unique index with no WHERE clause on one or more columns of the materialized view.",
         )
 

@@ -139,8 +139,7 @@ def _validate(environment: DdlEnvironment, oid: int, message: str, levels: int |
             for _, row in chunk:
                 fits = fits or _bound_test(environment, oid, table, levels)
                 if not fits(row, environment.context):
-                    schema = names.schema_of(environment, table).name
-                    raise SqlError("23514", message.format(table.name), schema=schema, table=table.name)
+                    raise names.table_error(environment, table, "23514", message.format(table.name))
             yield []
 
 

@@ -9,7 +9,9 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.kinds import ObjectKind, RecordKind, implements, missing
 from frontend.sql.ddl.routines import triggers
-from frontend.sql.ddl.table_parts.sequences import is_identity
+from frontend.sql.ddl.stored.attributes import with_column
+from frontend.sql.ddl.table_parts.constraints import with_replaced
+from frontend.sql.ddl.table_parts.sequences import is_identity, linked_error
 from frontend.sql.ddl.types import composites
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
@@ -60,8 +62,7 @@ class _Relations(RecordKind[Relation]):
         environment.context.principal.require_schema(names.schema_of(environment, found), "C")
         if node.kind not in ("table", found.kind_name):
             raise names.not_a(found, node.kind)
-        if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
-            raise names.duplicate_relation(node.new_name)
+        names.check_free_name(environment, found.schema, node.new_name)
         _move(environment, found, msgspec.structs.replace(found, name=node.new_name))
 
     def set_schema(self, environment: DdlEnvironment, node: ast.SetSchema) -> None:
@@ -78,12 +79,7 @@ class _Relations(RecordKind[Relation]):
                 "42809", f'"{found.name}" is not a table, view, materialized view, sequence, or foreign table'
             )
         if isinstance(found, Sequence) and found.owned_by_table:
-            raise SqlError(
-                "0A000",
-                "cannot move an owned sequence into another schema",
-                detail=f'Sequence "{found.name}" is linked to table '
-                f'"{environment.draft.catalog.objects[found.owned_by_table].name}".',
-            )
+            raise linked_error(environment, found, "cannot move an owned sequence into another schema")
         schema = names.find_schema(environment, node.schema)
         environment.context.principal.require_schema(schema, "C")
         if found.schema == schema.oid:
@@ -124,27 +120,16 @@ def _check_droppable(environment: DdlEnvironment, found: Relation) -> None:
     catalog = environment.draft.catalog
     for extension in catalog.extensions.values():
         if found.oid in extension.relations:
-            message = f"cannot drop view {found.name} because extension {extension.name} requires it"
-            raise SqlError("2BP01", message, hint=f"You can drop extension {extension.name} instead.")
+            raise names.required_by(f"view {found.name}", f"extension {extension.name}")
     if isinstance(found, Index) and found.parent:
-        parent = catalog.index(found.parent).name
-        message = f"cannot drop index {found.name} because index {parent} requires it"
-        raise SqlError("2BP01", message, hint=f"You can drop index {parent} instead.")
+        raise names.required_by(f"index {found.name}", f"index {catalog.index(found.parent).name}")
     if isinstance(found, Index) and found.constraint:
         table = catalog.table(found.table)
-        raise SqlError(
-            "2BP01",
-            f"cannot drop index {found.name} because constraint {found.name} on table {table.name} requires it",
-            hint=f"You can drop constraint {found.name} on table {table.name} instead.",
-        )
+        raise names.required_by(f"index {found.name}", f"constraint {found.name} on table {table.name}")
     if isinstance(found, Sequence) and is_identity(environment, found):
         table = catalog.table(found.owned_by_table)
         column = table.columns[found.owned_by_column - 1].name
-        raise SqlError(
-            "2BP01",
-            f"cannot drop sequence {found.name} because column {column} of table {table.name} requires it",
-            hint=f"You can drop column {column} of table {table.name} instead.",
-        )
+        raise names.required_by(f"sequence {found.name}", f"column {column} of table {table.name}")
 
 
 @implements("column")
@@ -169,9 +154,8 @@ class _Columns(ObjectKind):
             raise SqlError("42P16", f'inherited column "{old}" must be renamed in child tables too')
         for relation in subtree(environment.draft.catalog, found) if isinstance(found, Table) else [found]:
             names.require_owner(environment, relation)
-            columns, column = list(relation.columns), names.require_column(relation, old)
-            columns[column.number - 1] = msgspec.structs.replace(column, name=node.new_name)
-            environment.draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
+            column = names.require_column(relation, old)
+            environment.draft.put(with_column(relation, msgspec.structs.replace(column, name=node.new_name)))
 
     def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
         if len(node.names) < 2:
@@ -187,9 +171,7 @@ class _Columns(ObjectKind):
         if not isinstance(found, Table | View):
             raise SqlError("42809", f'cannot set comment on relation "{found.name}"')
         column = names.require_column(found, node.names[-1])
-        columns = list(found.columns)
-        columns[column.number - 1] = msgspec.structs.replace(column, comment=node.text)
-        environment.draft.put(msgspec.structs.replace(found, columns=tuple(columns)))
+        environment.draft.put(with_column(found, msgspec.structs.replace(column, comment=node.text)))
 
 
 @implements("constraint")
@@ -220,8 +202,7 @@ class _Constraints(ObjectKind):
                 raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
             changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
         if constraint.kind in "pux":
-            if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
-                raise names.duplicate_relation(node.new_name)
+            names.check_free_name(environment, found.schema, node.new_name)
             index = environment.draft.catalog.index(constraint.index)
             changes[index.oid] = msgspec.structs.replace(index, name=node.new_name)
         environment.draft.apply(changes)
@@ -234,13 +215,7 @@ class _Constraints(ObjectKind):
         constraint = next((item for item in table.constraints if item.name == node.names[-1]), None)
         if constraint is None:
             raise SqlError("42704", f'constraint "{node.names[-1]}" for table "{table.name}" does not exist')
-        changed = msgspec.structs.replace(constraint, comment=node.text)
-        environment.draft.put(
-            msgspec.structs.replace(
-                table,
-                constraints=tuple(changed if item.oid == constraint.oid else item for item in table.constraints),
-            )
-        )
+        environment.draft.put(with_replaced(table, msgspec.structs.replace(constraint, comment=node.text)))
 
 
 def _with_constraint_name(table: Table, oid: int, name: str) -> Table:

@@ -15,8 +15,8 @@ from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import COLUMN_OPTIONS, checked_options
 from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.stored.attributes import with_column
 from frontend.sql.ddl.table_parts.columns import stored_as
-from frontend.sql.ddl.tables.alter_columns import with_column
 from storage.catalog.objects import Index, Sequence, Table, is_temporary
 
 if TYPE_CHECKING:
@@ -105,14 +105,9 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
         environment.draft.put(msgspec.structs.replace(sequence, unlogged=unlogged))
         return
     table = catalog.table(oid)
-    schema = names.schema_of(environment, table).name
     if is_temporary(oid):
-        raise SqlError(
-            "42P16",
-            f'cannot change logged status of table "{table.name}" because it is temporary',
-            schema=schema,
-            table=table.name,
-        )
+        message = f'cannot change logged status of table "{table.name}" because it is temporary'
+        raise names.table_error(environment, table, "42P16", message)
     if table.unlogged == unlogged:
         return
     for owner in [catalog.table(one) for one in table.referenced_by] if unlogged else [table]:
@@ -120,16 +115,9 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
             other = owner if unlogged else catalog.objects.get(constraint.foreign_table)
             if constraint.kind == "f" and isinstance(other, Table) and other.oid != oid and other.unlogged != unlogged:
                 kinds = ("unlogged", "logged") if unlogged else ("logged", "unlogged")
-                raise SqlError(
-                    "42P16",
-                    (
-                        f'could not change table "{table.name}" to {kinds[0]} because it references {kinds[1]} table '
-                        f'"{other.name}"'
-                    ),
-                    schema=schema,
-                    table=table.name,
-                    constraint=constraint.name,
-                )
+                reason = f'it references {kinds[1]} table "{other.name}"'
+                message = f'could not change table "{table.name}" to {kinds[0]} because {reason}'
+                raise names.table_error(environment, table, "42P16", message, constraint=constraint.name)
     if unlogged and any(entry.table == oid for publication in catalog.publications for entry in publication.tables):
         raise SqlError(
             "55000",

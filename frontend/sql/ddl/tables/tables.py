@@ -12,11 +12,10 @@ from collections.abc import Sequence as Items
 import msgspec
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import TABLE_OPTIONS, checked_options, without_oids
-from frontend.sql.ddl.environment import DdlEnvironment, QueryRun, Steps, as_generator, executes
+from frontend.sql.ddl.environment import DdlEnvironment, QueryRun, Steps, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import KINDS
 from frontend.sql.ddl.table_parts import constraints, indexes, partition_keys
@@ -47,10 +46,7 @@ def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
     schema = names.creation_schema(environment, node.relation, node.persistence)
     if node.on_commit is not None and not is_temporary(schema.oid):
         raise SqlError("42P16", "ON COMMIT can only be used on temporary tables")
-    if environment.draft.catalog.relation(schema.oid, node.relation.name) is not None:
-        names.report_duplicate(
-            environment, "42P07", f'relation "{node.relation.name}" already exists', skips=node.if_not_exists
-        )
+    if not names.check_free_name(environment, schema.oid, node.relation.name, skips=node.if_not_exists):
         return "CREATE TABLE" if node.query is None else "CREATE TABLE AS"
     names.require_no_type(environment, schema.oid, node.relation.name)
     draft = environment.draft
@@ -103,7 +99,6 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     defined: list[DefinedColumn] = []
     wanted: list[ast.Constraint] = []
     likes: list[tuple[ast.TableLike, Table | View, dict[int, int]]] = []
-    reserved: list[Sequence] = []
     elements = node.elements
     parent = None if node.partition_of is None else partitions.parent_of_new(environment, node.partition_of, table)
     if parent is not None:
@@ -116,7 +111,6 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
         if isinstance(element, ast.ColumnDefinition):
             column = define_column(environment, table, element, number)
             if column.sequence is not None:
-                reserved.append(column.sequence)
                 draft.put(column.sequence)  # Reserve the name, so that the next generated name avoids it.
             defined.append(column)
             wanted.extend(column.constraints)
@@ -139,10 +133,7 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     table = msgspec.structs.replace(
         table, storage=draft.new_storage_id(table.oid), columns=tuple(item.column for item in defined)
     )
-    bound = tuple(
-        with_default(environment, table, item.column, item.default) if item.default is not None else item.column
-        for item in defined
-    )
+    bound = tuple(with_default(environment, table, item.column, item.default) for item in defined)
     table = msgspec.structs.replace(table, columns=bound)
     key = None if node.partition_by is None else partition_keys.partition_key(environment, table, node.partition_by)
     draft.put(msgspec.structs.replace(table, partition_key=key))
@@ -154,7 +145,7 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     for item in _without_repeated_keys(table_constraints([item for item in wanted if item.kind != "foreign key"])):
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
     for like, source, mapping in likes:
-        yield from _like_constraints(environment, table.oid, like, source, mapping)
+        _like_constraints(environment, table.oid, like, source, mapping)
     for item in references:
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
     return "CREATE TABLE"
@@ -239,17 +230,16 @@ def _like_columns(
     return source, copied, mapping
 
 
-@as_generator
 def _like_constraints(
     environment: DdlEnvironment,
     table_oid: int,
     node: ast.TableLike,
     source: Table | View,
     mapping: dict[int, int],
-) -> str:
+) -> None:
     """Copy the checks, keys and indexes that LIKE includes."""
     if isinstance(source, View):
-        return ""
+        return
     draft = environment.draft
     with_comments = "comments" in node.including
     if "constraints" in node.including:
@@ -270,7 +260,6 @@ def _like_constraints(
         for index in draft.catalog.indexes_of(source):
             owner = next((item for item in source.constraints if item.oid == index.constraint), None)
             _copy_index(environment, draft.catalog.table(table_oid), index, owner, mapping, with_comments)
-    return ""
 
 
 def _copy_index(
@@ -283,20 +272,14 @@ def _copy_index(
 ) -> None:
     draft = environment.draft
     numbers = tuple(mapping[part.number] if part.number else 0 for part in index.key)
-    elements = [
-        indexes.element_of(table.columns[number - 1].name)
-        if part.expression is None
-        else ast.IndexElement(expression=stored_expression(draft.catalog, part.expression))
-        for part, number in zip(index.key, numbers, strict=True)
-    ]
-    including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]
-    label = "pkey" if index.primary else "excl" if index.operators else "key" if owner is not None else "idx"
-    name = indexes.choose_index_name(environment, table, elements, including, label)
+    include = tuple(mapping[number] for number in index.include)
     constraint_oid = draft.new_oid(table.oid) if owner is not None else 0
     parts: list[KeyPart] = [
         msgspec.structs.replace(part, number=number, locale=part.locale and with_version(part.locale))
         for part, number in zip(index.key, numbers, strict=True)
     ]
+    label = "pkey" if index.primary else "excl" if index.operators else "key" if owner is not None else "idx"
+    name = indexes.choose_copy_name(environment, table, parts, include, label)
     copied = msgspec.structs.replace(
         index,
         oid=draft.new_oid(table.oid),
@@ -308,7 +291,7 @@ def _copy_index(
         holds_rows=index.primary,
         primary_added_later=False,
         key=tuple(parts),
-        include=tuple(mapping[number] for number in index.include),
+        include=include,
         constraint=constraint_oid,
         comment=index.comment if with_comments else None,
         version=0,
@@ -329,11 +312,7 @@ def _copy_index(
         )
         table = constraints.with_constraint(table, constraint)
     if index.primary:
-        marked = tuple(
-            msgspec.structs.replace(column, not_null=True) if column.number in numbers else column
-            for column in table.columns
-        )
-        table = msgspec.structs.replace(table, row_key=numbers, columns=marked)
+        table = msgspec.structs.replace(constraints.with_not_null(table, copied), row_key=numbers)
     indexes.attach(environment, table, copied)
 
 

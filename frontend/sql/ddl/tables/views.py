@@ -50,8 +50,8 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
     if len(node.columns) > len(query.columns):
         raise SqlError("42601", "CREATE VIEW specifies more column names than columns")
     old = environment.draft.catalog.relation(schema.oid, node.relation.name)
-    if old is not None and not node.replace:
-        raise names.duplicate_relation(node.relation.name)
+    if not node.replace:
+        names.check_free_name(environment, schema.oid, node.relation.name)
     if old is None:
         names.require_no_type(environment, schema.oid, node.relation.name)
     else:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.locales import LOCALE_HINT, refreshed, standard_tag
+from frontend.sql.ddl.arguments.options import without_repeats
 from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import MemberKind, implements, missing
@@ -43,12 +44,10 @@ def create_collation(environment: DdlEnvironment, node: ast.CreateCollation) -> 
 
 def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) -> Locale:
     options: dict[str, ast.Option] = {}
-    for option in written:
+    for option in without_repeats(written):
         position = option.position
         if option.name not in _OPTIONS:
             raise SqlError("42601", f'collation attribute "{option.name}" not recognized', position=position)
-        if option.name in options:
-            raise SqlError("42601", "conflicting or redundant options", position=position)
         if option.value is None and option.name != "deterministic":
             raise SqlError("42601", f"{option.name} requires a parameter")
         options[option.name] = option

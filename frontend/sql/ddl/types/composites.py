@@ -34,8 +34,7 @@ def create_composite(environment: DdlEnvironment, node: ast.CreateComposite) -> 
     name = names.relation_name(node.names)
     schema = names.creation_schema(environment, name)
     require_free_name(environment, schema.oid, name.name)
-    if draft.catalog.relation(schema.oid, name.name) is not None:
-        raise names.duplicate_relation(name.name)
+    names.check_free_name(environment, schema.oid, name.name)
     attributes: list[Column] = []
     for definition in node.attributes:
         if any(attribute.name == definition.name for attribute in attributes):

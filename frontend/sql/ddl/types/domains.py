@@ -89,10 +89,8 @@ def _with_constraints(environment: DdlEnvironment, domain: Domain, constraints: 
                 if constraint.no_inherit:
                     raise SqlError("42P17", "check constraints for domains cannot be marked NO INHERIT")
                 domain = _with_check(environment, domain, constraint)
-            case "unique" | "primary key" | "exclusion":
+            case "unique" | "primary key" | "exclusion" | "foreign key":
                 raise SqlError("42601", f"{constraint.kind} constraints not possible for domains")
-            case "foreign key":
-                raise SqlError("42601", "foreign key constraints not possible for domains")
             case _:
                 raise SqlError("0A000", "specifying GENERATED not supported for domains")
     return domain
@@ -225,13 +223,9 @@ def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | N
                 value = row[column.number - 1]
                 if not (test(value) if test else value is not None):
                     what = "values that violate the new constraint" if check else "null values"
-                    raise SqlError(
-                        "23514" if check else "23502",
-                        f'column "{column.name}" of table "{table.name}" contains {what}',
-                        schema=names.schema_of(environment, table).name,
-                        table=table.name,
-                        column=column.name,
-                    )
+                    message = f'column "{column.name}" of table "{table.name}" contains {what}'
+                    sqlstate = "23514" if check else "23502"
+                    raise names.table_error(environment, table, sqlstate, message, column=column.name)
             yield []
 
 

@@ -70,9 +70,7 @@ def require_type(environment: DdlEnvironment, parts: list[str], kind: str = "typ
 
 def _refuse_member(found: UserType, verb: str) -> None:
     if isinstance(found, ExtensionType):
-        name, extension = found.name, found.extension
-        hint = f"You can {verb} extension {extension} instead."
-        raise SqlError("2BP01", f"cannot {verb} type {name} because extension {extension} requires it", hint=hint)
+        raise names.required_by(f"type {found.name}", f"extension {found.extension}", verb)
 
 
 def _require_schema(environment: DdlEnvironment, parts: list[str]) -> None:
@@ -284,6 +282,4 @@ def _refuse_dependent(environment: DdlEnvironment, parts: list[str]) -> None:
         raise SqlError("2BP01", f"cannot drop type {name} because it is required by the database system")
     else:
         return
-    raise SqlError(
-        "2BP01", f"cannot drop type {name} because {owner} requires it", hint=f"You can drop {owner} instead."
-    )
+    raise names.required_by(f"type {name}", owner)
