@@ -35,9 +35,6 @@ from storage.store import NEWEST, Scan, Store
 KEY_SHARE = int(LockStrength.KEY_SHARE)
 EXCLUSIVE = int(LockStrength.EXCLUSIVE)
 
-_SHARED_ROWS_MAX, _SHARED_KEY_BYTES_MAX = 500, 250
-"""Limits for the rows under FOR SHARE that join the read set, which must fit into one journal entry."""
-
 _LOCK_OF_STRENGTH: dict[int, int] = {
     locking.KEY_SHARE: KEY_SHARE,
     locking.SHARE: KEY_SHARE,  # The journal has no SHARE mode, so other nodes see a KEY SHARE.
@@ -370,12 +367,8 @@ class Transaction(Reader):
             if is_new and self.store.changed((key,), self.snapshot, NEWEST):
                 lock_manager.drop(key, self)  # The previous holder committed while the request was made.
                 return False
-        if strength == locking.SHARE:  # The journal checks it as KEY SHARE, which misses updates of other columns.
-            if self.store.changed((key,), self.snapshot, NEWEST):
-                message = "could not serialize access due to concurrent update"
-                raise locking.MustRetry if self.takes_locks else SqlError("40001", message)
-            if len(self.reads.ranges) < _SHARED_ROWS_MAX and len(key) <= _SHARED_KEY_BYTES_MAX:
-                self.reads.ranges.append((key, key + b"\0"))  # A forked worker or a gateway gets its locks later.
+        if strength == locking.SHARE and not self.takes_locks and self.store.changed((key,), self.snapshot, NEWEST):
+            raise SqlError("40001", "could not serialize access due to concurrent update")  # COMMIT would miss it.
         self.buffer.lock(key, _LOCK_OF_STRENGTH[strength])
         return True
 

@@ -36,6 +36,7 @@ from frontend.stream.slots import position_of_snapshot
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
 from storage.catalog.objects import CHECKPOINT_ROLE_OID, Table, View, is_temporary
+from storage.catalog.partitions import subtree
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -454,6 +455,16 @@ def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
         raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
     if client.block.must_plan_again:
         client.block.advance_snapshot()
+    is_first = client.block.transaction is None
+    locked: set[int] = set()
+    # Names, partitions and privileges can change during a wait.
+    while tables := [each for each in (yield from _tables_to_lock(client, node)) if each.oid not in locked]:
+        yield from lock_table.lock_tables(client, tables, node.mode, waits=not node.nowait, is_first=is_first)
+        locked.update([each.oid for each in tables])
+    return CommandResult("LOCK TABLE")
+
+
+def _tables_to_lock(client: Client, node: ast.Lock) -> Generator[Signal, None, list[Table]]:
     tables: dict[int, Table] = {}
     for count, target in enumerate(node.targets):
         if count:
@@ -462,8 +473,7 @@ def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
         require = partial(_require_lock, client, node.mode)
         require(relation)
         tables.update((table.oid, table) for table in lock_table.tables_of(client.context, relation, require))
-    yield from lock_table.lock_tables(client, list(tables.values()), node.mode, waits=not node.nowait)
-    return CommandResult("LOCK TABLE")
+    return [each for table in tables.values() for each in subtree(client.block.catalog, table)]
 
 
 def _require_lock(client: Client, mode: str, relation: Relation, role: int | None = None) -> None:

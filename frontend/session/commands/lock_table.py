@@ -25,7 +25,6 @@ from frontend.transaction.lock_requests import record_table_lock
 from frontend.transaction.locks import UPDATE
 from frontend.transaction.transaction import TableLock, Transaction
 from storage.catalog.objects import Table, View, is_temporary
-from storage.catalog.partitions import subtree
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -82,19 +81,21 @@ def tables_of(context: Context, relation: Relation, require: Callable[[Relation,
     return [relation]
 
 
-def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bool) -> Generator[Signal, None, None]:
-    """Lock tables and their partitions in `mode` until the transaction ends.
+def lock_tables(
+    client: Client, tables: Sequence[Table], mode: str, *, waits: bool, is_first: bool
+) -> Generator[Signal, None, None]:
+    """Lock tables in `mode` until the transaction ends.
 
     Args:
         waits: False for NOWAIT.
+        is_first: The transaction has read nothing, so its snapshot may move at any isolation level.
 
     Raises:
         SqlError: 55P03 if a lock is not available; 40P01 on deadlock; 40001 on a conflict with another region.
     """
     block = client.block
-    is_first = block.transaction is None
     transaction = block.current()
-    tables = [each for table in tables for each in subtree(block.catalog, table) if not is_temporary(each.oid)]
+    tables = [each for each in tables if not is_temporary(each.oid)]
     if mode in _NOTHING or not tables:
         return
     if mode == "row exclusive":

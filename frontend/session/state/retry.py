@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
 from frontend.transaction.lock_requests import blocking_lock_for, confirm_locks, release_unneeded
-from frontend.transaction.locks import UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
+from frontend.transaction.locks import SHARE, UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
 from storage.catalog.objects import is_temporary
+from storage.store import NEWEST
 
 if TYPE_CHECKING:
     from frontend.offload.tasks import TaskRunner
@@ -125,7 +126,11 @@ class StatementRetry:
             row_locks.confirm(transaction)
             if may_retry and block.must_plan_again and self._has_changed_relations(transaction):
                 return True
-        return has_written and transaction.snapshot != block.newest_snapshot and block.predict_conflict() is not None
+        if not has_written or transaction.snapshot == block.newest_snapshot:
+            return False
+        if transaction.buffer.locks and _shares_outdated_row(transaction, row_locks):
+            return True
+        return block.predict_conflict() is not None
 
     def _has_changed_relations(self, transaction: Transaction) -> bool:
         """Check whether DDL committed on a relation between the statement's snapshot and the grant of its lock."""
@@ -227,3 +232,9 @@ def conflict_behind(error: SqlError, transaction: Transaction) -> LockConflict |
     except LockConflict as refused:
         return refused
     return None if key is None else blocking_lock_for(transaction, key, is_duplicate=is_duplicate)  # with newer commits
+
+
+def _shares_outdated_row(transaction: Transaction, row_locks: LockTable) -> bool:
+    """Check whether a row under FOR SHARE has changed. The adjudicator sees a KEY SHARE, which allows most updates."""
+    shared = [key for key in transaction.buffer.locks if row_locks.shares.get(key, {}).get(transaction) == SHARE]
+    return bool(shared) and transaction.store.changed(shared, transaction.snapshot, NEWEST)

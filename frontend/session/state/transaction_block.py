@@ -267,7 +267,8 @@ class TransactionBlock:
         outermost statement, so writing a row that has changed since then makes that statement run again.
 
         Raises:
-            MustRetry: The transaction has uncommitted DDL, and conflicts with one that has committed.
+            MustRetry: The transaction has uncommitted DDL, and conflicts with one that has committed. Or the routine
+                runs inside DDL, and the schema has changed.
         """
         transaction, suspended = self.transaction, self.suspended
         if transaction is None or transaction.snapshot == self._view.snapshot or not transaction.is_read_committed:
@@ -275,7 +276,11 @@ class TransactionBlock:
         if not suspended or suspended[-1][0] < depth:
             suspended.append((depth, transaction.snapshot, self.snapshot_catalog))
         transaction.snapshot = self._view.snapshot
-        if (newest := self.newest_catalog) is not self.snapshot_catalog and not self.statement.refuses_ddl:
+        if (newest := self.newest_catalog) is not self.snapshot_catalog:
+            if self.statement.refuses_ddl:  # Its catalog cannot move, and must still describe the newer rows.
+                if self.snapshot_catalog.objects.items() <= newest.objects.items():
+                    return
+                raise MustRetry
             self.snapshot_catalog = newest
             if self.draft is not None:  # It cannot move back, because the routine's DDL may refer to new objects.
                 if self.predict_conflict() is not None:

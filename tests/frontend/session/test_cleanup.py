@@ -156,6 +156,27 @@ def test_for_share_returns_the_latest_row(db: Connection, other: Connection, siz
         other.execute("TABLE t FOR SHARE")
 
 
+def test_a_function_in_ddl_does_not_read_new_rows_through_an_old_schema(db: Connection, other: Connection) -> None:
+    db.execute(
+        "CREATE TABLE p (k int) PARTITION BY LIST (k); CREATE TABLE l PARTITION OF p DEFAULT;"
+        "CREATE FUNCTION f(bool) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN (TABLE p); END'"
+    )
+    db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
+    alter = "ALTER TABLE t ADD x int DEFAULT f(run('SELECT pg_advisory_xact_lock(45)'))"
+    with while_waiting(db, partial(other.execute, alter)) as result:
+        db.execute("ALTER TABLE p DETACH PARTITION l; INSERT INTO l VALUES (2)")
+    assert result.result().execute("SELECT count(x) FROM t").fetchall() == [(0,)]
+
+
+def test_lock_table_resolves_its_names_after_a_wait(db: Connection, other: Connection) -> None:
+    db.execute("BEGIN; ALTER TABLE t RENAME TO former")
+    with while_waiting(db, partial(other.execute, "BEGIN; LOCK t")) as result:
+        db.execute("CREATE TABLE t (k int)")
+    result.result()
+    with pytest.raises(errors.LockNotAvailable), db.transaction():
+        db.execute("LOCK t NOWAIT")
+
+
 def test_the_reads_of_a_canceled_worker_count(db: Connection, other: Connection) -> None:
     other.execute("CREATE TABLE u AS SELECT 1 a")
     db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
