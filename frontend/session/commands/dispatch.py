@@ -323,6 +323,7 @@ def _execute_plan(client: Client, prepared: PreparedStatement, node: ast.Execute
     if isinstance(prepared.node, ast.AsOfQuery):
         historical, values = yield from _begin_as_of(client, prepared, prepared.node, node)
         return (yield from _run_prepared(client, historical, values))
+    client.block.current()  # The watchdog preempts planning only if there is a snapshot.
     planned = client.statements.plan(prepared)
     if planned is None:
         raise unsupported("EXECUTE of an empty statement")
@@ -504,6 +505,7 @@ def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
     query = ast.query_of_call(node)
 
     def wait() -> Steps:
+        client.block.current()
         planned = client.services.planner.plan_inner(client.context, query, arguments)
         try:
             rows = (yield from _run_prepared(client, planned, arguments.values)).rows

@@ -144,14 +144,8 @@ def _keep_writers_off(client: Client, tables: Sequence[Table]) -> Generator[Sign
 
 
 def _as_they_are_now(client: Client, tables: Sequence[Table]) -> list[Table]:
-    """Reload the tables, which a previous lock holder may have altered. Raise 42P01 if one was dropped."""
-    found = []
-    for table in tables:
-        now = client.block.catalog.objects.get(table.oid)
-        if not isinstance(now, Table):
-            raise SqlError("42P01", f'relation "{table.name}" does not exist')
-        found.append(now)
-    return found
+    """Reload the tables, which a previous lock holder may have altered or dropped."""
+    return [now for table in tables if isinstance(now := client.block.catalog.objects.get(table.oid), Table)]
 
 
 def _not_available(table: Table) -> SqlError:

@@ -53,7 +53,7 @@ from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
 from storage import optimizations
-from storage.catalog.objects import Parameter, Routine
+from storage.catalog.objects import Parameter, Routine, Table
 from storage.encoding.records import Record, record_class_for
 from storage.optimizations import ENABLED
 from storage.waiting import ReadFailed, require_stack
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from frontend.sql.routines.signatures import Body
     from frontend.sql.routines.sites import Query, Values
     from frontend.transaction.visibility import Reader
-    from storage.catalog.objects import Table, View
+    from storage.catalog.objects import View
 
 Value = TypeVar("Value")
 Command = Callable[["Client", ast.Statement, str, Arguments], Generator[Signal, None, Any]]
@@ -485,6 +485,8 @@ class SessionRoutines:
         transaction = state.transaction
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
+            if self._block.draft is not None and transaction.is_read_committed:
+                self._require_tables_of(self._view.snapshot, planned)
         if writes and transaction.buffer.write_only is not None:
             raise unsupported("a write by a function that an index or a constraint calls")
         self._effects_count += writes
@@ -493,6 +495,13 @@ class SessionRoutines:
             confirm_locks(transaction)
         self.context.known_scope = 0
         return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
+
+    def _require_tables_of(self, snapshot: int, planned: PlannedStatement) -> None:
+        """Raise `MustRetry` if a plan's tables are newer than `snapshot`. A catalog with own DDL never moves back."""
+        newest = self._block.newest.catalog
+        for table in [newest.objects.get(oid) for oid, _ in planned.relations]:
+            if isinstance(table, Table) and any(each.version > snapshot for each in (table, *newest.indexes_of(table))):
+                raise MustRetry
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
         variables = query.binder_variables(values)

@@ -153,7 +153,7 @@ def test_for_share_returns_the_latest_row(db: Connection, other: Connection, siz
     other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
     db.execute("UPDATE t SET v = 2")
     with pytest.raises(errors.SerializationFailure):
-        other.execute("TABLE t FOR SHARE")
+        other.execute("TABLE t FOR SHARE; COMMIT")
 
 
 def test_a_function_in_ddl_does_not_read_new_rows_through_an_old_schema(db: Connection, other: Connection) -> None:
@@ -168,8 +168,21 @@ def test_a_function_in_ddl_does_not_read_new_rows_through_an_old_schema(db: Conn
     assert result.result().execute("SELECT count(x) FROM t").fetchall() == [(0,)]
 
 
-def test_lock_table_resolves_its_names_after_a_wait(db: Connection, other: Connection) -> None:
-    db.execute("BEGIN; ALTER TABLE t RENAME TO former")
+def test_a_stable_function_does_not_read_old_rows_through_a_new_index(db: Connection, other: Connection) -> None:
+    db.execute(
+        "INSERT INTO t SELECT i, i FROM generate_series(3, 2000) i; CREATE FUNCTION g(bool) RETURNS bigint STABLE "
+        "LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM t WHERE v = 7); END'"
+    )
+    db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
+    other.execute("BEGIN; CREATE TABLE own ()")
+    with while_waiting(db, partial(other.execute, "SELECT g(run('SELECT pg_advisory_xact_lock(45)'))")) as result:
+        db.execute("CREATE INDEX ON t (v)")
+    assert result.result().fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("sql", ["ALTER TABLE t RENAME TO former", "DROP TABLE t"])
+def test_lock_table_resolves_its_names_after_a_wait(db: Connection, other: Connection, sql: str) -> None:
+    db.execute(f"BEGIN; {sql}")
     with while_waiting(db, partial(other.execute, "BEGIN; LOCK t")) as result:
         db.execute("CREATE TABLE t (k int)")
     result.result()
