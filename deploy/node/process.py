@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import faulthandler
 import gc
 import logging
@@ -87,6 +88,7 @@ def tune_garbage_collection() -> None:
     gc.enable()
     # Rows in flight are tuples without cycles, so frequent collections would find nothing.
     gc.set_threshold(20_000, 20, 50)
+    atexit.register(gc.freeze)  # The interpreter's last collections would delay the exit of a large node by seconds.
 
 
 async def keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
