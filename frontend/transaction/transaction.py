@@ -351,9 +351,7 @@ class Transaction(Reader):
             LockConflict: Another transaction holds a conflicting lock, and `wait` is "block".
             SqlError: 55P03 in the same situation with NOWAIT.
         """
-        lock_manager, is_new_share = self.lock_manager, False
-        if strength == locking.SHARE and lock_manager is not None and not lock_manager.is_remote:
-            is_new_share = lock_manager.shares.get(key, {}).get(self) != strength  # A retry still has the lock.
+        lock_manager = self.lock_manager
         if wait == "block":
             if self.takes_locks:
                 assert lock_manager is not None
@@ -369,10 +367,11 @@ class Transaction(Reader):
             if is_new and self.store.changed((key,), self.snapshot, NEWEST):
                 lock_manager.drop(key, self)  # The previous holder committed while the request was made.
                 return False
-        if strength == locking.SHARE and not self.takes_locks:
-            strength = locking.NO_KEY_UPDATE  # Only COMMIT protects the row, and the journal has no SHARE mode.
-        elif is_new_share and self.store.changed((key,), self.snapshot, NEWEST):
-            raise locking.MustRetry
+        if strength == locking.SHARE and (self.results_sent or not self.takes_locks):  # No retry will recheck the row.
+            if self.store.changed((key,), self.snapshot, NEWEST):
+                raise SqlError("40001", "could not serialize access due to concurrent update")
+            if not self.takes_locks:
+                strength = locking.NO_KEY_UPDATE  # Only COMMIT protects the row, and the journal has no SHARE mode.
         self.buffer.lock(key, _LOCK_OF_STRENGTH[strength])
         return True
 

@@ -59,6 +59,8 @@ def _opened(
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
     planned = client.services.planner.plan_inner(client.context, query, arguments)
+    if client.block.draft is not None:
+        client.block.draft.require_tables_of(client.block.current().snapshot, planned.relations)
     if planned.bound.writes:
         _check_locking(node, query)
     code = 1 if node.binary else 0

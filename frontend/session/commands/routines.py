@@ -485,8 +485,8 @@ class SessionRoutines:
         transaction = state.transaction
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
-            if self._block.draft is not None and transaction.is_read_committed:
-                self._require_tables_of(self._view.snapshot, planned)
+            if self._block.draft is not None:
+                self._block.draft.require_tables_of(self._view.snapshot, planned.relations)
         if writes and transaction.buffer.write_only is not None:
             raise unsupported("a write by a function that an index or a constraint calls")
         self._effects_count += writes
@@ -495,13 +495,6 @@ class SessionRoutines:
             confirm_locks(transaction)
         self.context.known_scope = 0
         return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
-
-    def _require_tables_of(self, snapshot: int, planned: PlannedStatement) -> None:
-        """Raise `MustRetry` if a plan's tables are newer than `snapshot`. A catalog with own DDL never moves back."""
-        newest = self._block.newest.catalog
-        for table in [newest.objects.get(oid) for oid, _ in planned.relations]:
-            if isinstance(table, Table) and any(each.version > snapshot for each in (table, *newest.indexes_of(table))):
-                raise MustRetry
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
         variables = query.binder_variables(values)

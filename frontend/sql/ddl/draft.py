@@ -49,6 +49,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl.format_gate import require_readable
+from frontend.transaction.locks import MustRetry
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import KEY_SHARE, Transaction
 from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE, UNIQUE_DELETE, UNIQUE_PUT, UPDATE
@@ -396,6 +397,16 @@ class CatalogDraft:
         """
         self.catalog = self.over(newest)
         self._base = newest
+
+    def require_tables_of(self, snapshot: int, relations: Iterable[tuple[int, int]]) -> None:
+        """Raise `MustRetry` if `move` has brought in one of a plan's tables or indexes from after `snapshot`.
+
+        A VOLATILE function moves the draft for good, but its caller goes on reading at the statement's snapshot.
+        """
+        base = self._base
+        for table in [base.objects.get(oid) for oid, _ in relations if not is_temporary(oid)]:
+            if isinstance(table, Table) and any(each.version > snapshot for each in (table, *base.indexes_of(table))):
+                raise MustRetry
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""

@@ -153,7 +153,7 @@ def test_for_share_returns_the_latest_row(db: Connection, other: Connection, siz
     other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
     db.execute("UPDATE t SET v = 2")
     with pytest.raises(errors.SerializationFailure):
-        other.execute("TABLE t FOR SHARE; COMMIT")
+        other.execute("TABLE t FOR SHARE")
 
 
 def test_a_function_in_ddl_does_not_read_new_rows_through_an_old_schema(db: Connection, other: Connection) -> None:
@@ -168,10 +168,14 @@ def test_a_function_in_ddl_does_not_read_new_rows_through_an_old_schema(db: Conn
     assert result.result().execute("SELECT count(x) FROM t").fetchall() == [(0,)]
 
 
-def test_a_stable_function_does_not_read_old_rows_through_a_new_index(db: Connection, other: Connection) -> None:
+@pytest.mark.parametrize("body", ["n := ({})", "OPEN c FOR {}; FETCH c INTO n; CLOSE c"])
+def test_a_stable_function_does_not_read_old_rows_through_a_new_index(
+    db: Connection, other: Connection, body: str
+) -> None:
+    body = body.format("SELECT count(*) FROM t WHERE v = 7")
     db.execute(
         "INSERT INTO t SELECT i, i FROM generate_series(3, 2000) i; CREATE FUNCTION g(bool) RETURNS bigint STABLE "
-        "LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM t WHERE v = 7); END'"
+        f"LANGUAGE plpgsql AS 'DECLARE c refcursor; n int; BEGIN {body}; RETURN n; END'"
     )
     db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
     other.execute("BEGIN; CREATE TABLE own ()")
