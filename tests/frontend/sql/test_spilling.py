@@ -12,6 +12,7 @@ import errno
 import gc
 import os
 import random
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -103,13 +104,13 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Engine:
     return Engine(tmp_path_factory.mktemp("view") / "v", bootstrap_catalog())
 
 
-def nameless_files() -> int:
-    """Return the number of deleted files that this process has open."""
+def nameless_files() -> Counter[str]:
+    """Return the deleted files that this process has open."""
     targets = []
     for entry in os.listdir("/proc/self/fd"):
         with suppress(OSError):  # the descriptor used to list the directory is already closed
             targets.append(os.readlink(f"/proc/self/fd/{entry}"))
-    return sum(target.endswith(" (deleted)") for target in targets)
+    return Counter(target for target in targets if target.endswith(" (deleted)"))
 
 
 @pytest.fixture(autouse=True)
@@ -117,7 +118,7 @@ def no_file_stays() -> Iterator[None]:
     before = nameless_files()
     yield
     gc.collect()  # caught exceptions form reference cycles
-    assert nameless_files() == before
+    assert not nameless_files() - before  # The collection may also close files of earlier tests.
 
 
 @pytest.fixture
