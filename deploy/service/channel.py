@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from deploy.config import Config
+from frontend.wire.handover import Client as Client
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -27,20 +28,6 @@ class Start(msgspec.Struct, frozen=True):
     config: Config
     number: int
     idle_seconds: float
-
-
-class Client(msgspec.Struct, frozen=True):
-    """Serve the attached client socket; see `Listener.adopt`."""
-
-    hello: bytes
-    is_direct: bool
-
-
-class RelayedClient(msgspec.Struct, frozen=True):
-    """Serve a client of the console through the attached socket; see `Listener.adopt_relayed`."""
-
-    address: str
-    port: int
 
 
 class Cancel(msgspec.Struct, frozen=True):
@@ -124,6 +111,6 @@ class Report(msgspec.Struct, frozen=True):
 
 
 Message = (
-    Start | Client | RelayedClient | Cancel | Reload | Sleep | Accepted
+    Start | Client | Cancel | Reload | Sleep | Accepted
     | Forked | Status | Load | Report | Stopping | Stopped
 )  # fmt: skip

@@ -24,7 +24,7 @@ from deploy.data_directory import lock, wait_until_free
 from deploy.keys.fscrypt import remove_key
 from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
-from deploy.service.channel import Cancel, Client, RelayedClient, Reload, Sleep, Start, Status, Stopped, Stopping
+from deploy.service.channel import Cancel, Client, Reload, Sleep, Start, Status, Stopped, Stopping
 from deploy.service.wake_file import write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
@@ -184,12 +184,10 @@ class _ClusterProcess:
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
                     await self._wait_for_login_slot()
                     try:
-                        await listener.adopt(client, message.hello, is_direct=message.is_direct)
+                        await listener.adopt(client, message)
                     except OSError as error:
                         logger.info("a client left before it could be served: %s", error)
                         client.close()
-                case RelayedClient() if client is not None:
-                    await listener.adopt_relayed(client, (message.address, message.port))
                 case Cancel():
                     listener.registry.cancel(message.process_id, message.secret)
                 case Reload():

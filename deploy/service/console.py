@@ -17,7 +17,7 @@ from functools import partial
 from aiohttp import WSMsgType, web
 from aiohttp.typedefs import Handler
 
-from deploy.service.channel import RelayedClient
+from deploy.service.channel import Client
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
 from frontend.errors import SqlError
@@ -79,7 +79,7 @@ class ServiceConsole:
         # Both directions run from the start, so that a client that leaves does not keep waiting for its cluster.
         pumps = [
             asyncio.create_task(_to_cluster(client, here)),
-            asyncio.create_task(self._to_client(request, client, here, there, RelayedClient(address, port))),
+            asyncio.create_task(self._to_client(request, client, here, there, Client(address, port, "plain"))),
         ]
         self._relays.update(pumps)
         with here, there:
@@ -101,7 +101,7 @@ class ServiceConsole:
         client: web.WebSocketResponse,
         here: socket.socket,
         there: socket.socket,
-        message: RelayedClient,
+        message: Client,
     ) -> None:
         """Hand `there` to the cluster, and copy the cluster's output from `here` until either side closes."""
         loop, first_bytes = asyncio.get_running_loop(), b""

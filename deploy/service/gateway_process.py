@@ -153,7 +153,7 @@ class _GatewayProcess:
         listener = self._node.listener
         assert listener is not None
         try:
-            await (self._node.adopt_http(client) if is_http else listener.adopt(client, b"", is_direct=False))
+            await (self._node.adopt_http(client) if is_http else listener.adopt(client))
         except OSError as error:
             logger.info("a client left before it could be served: %s", error)
             client.close()

@@ -132,23 +132,23 @@ class Router:
                 logger.warning("could not accept a connection: %s", error)
                 await asyncio.sleep(_ACCEPT_PAUSE_SECONDS)
                 continue
-            task = loop.create_task(self._serve(ClientConnection(client), address[0]))
+            task = loop.create_task(self._serve(ClientConnection(client), *address[:2]))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             await asyncio.sleep(0)  # a full backlog must not starve the connections that were accepted
 
-    async def _serve(self, connection: ClientConnection, address: str) -> None:
+    async def _serve(self, connection: ClientConnection, address: str, port: int) -> None:
         self._pending.enter(connection, address)
         try:
             connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await self._route(connection, address)
+            await self._route(connection, address, port)
         except OSError as error:  # includes ssl.SSLError
             logger.debug("dropped a connection from %s: %r", address, error)
         finally:
             self._pending.leave(connection)
             connection.socket.close()
 
-    async def _route(self, connection: ClientConnection, address: str) -> None:
+    async def _route(self, connection: ClientConnection, address: str, port: int) -> None:
         is_direct = (await connection.peek(1))[0] == FIRST_BYTE
         if not is_direct:
             packet = await connection.packet()
@@ -169,13 +169,14 @@ class Router:
         name = server_name(await connection.client_hello())
         self._pending.leave(connection)
         try:
-            await self._hand_over(name, connection, is_direct=is_direct)
+            client = Client(address, port, "direct_tls" if is_direct else "tls", connection.buffer)
+            await self._hand_over(name, connection, client)
         except SqlError as error:
             self._pending.enter(connection, address)
             await connection.start_tls(self.tls)
             await self._finish(connection, await connection.packet(), error)
 
-    async def _hand_over(self, name: str, connection: ClientConnection, *, is_direct: bool) -> None:
+    async def _hand_over(self, name: str, connection: ClientConnection, client: Client) -> None:
         if not name:
             raise SqlError(
                 "08006",
@@ -183,7 +184,7 @@ class Router:
                 hint=f"Connect to the host name {self._settings.endpoint('ID')}, not to an address, with a driver that "
                 "supports server name indication (SNI).",
             )
-        identifier, client = name.partition(".")[0], Client(connection.buffer, is_direct)
+        identifier = name.partition(".")[0]
         if self._supervisor.offer(identifier, connection.socket, client):
             return
         if self._waiting_count >= self._count_max:

@@ -20,7 +20,7 @@ import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
-from deploy.service.channel import Cancel, Client, RelayedClient, Reload, Sleep, Start, Status
+from deploy.service.channel import Cancel, Client, Reload, Sleep, Start, Status
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
@@ -124,7 +124,7 @@ class Supervisor:
             cluster.holds -= 1
             self._changed()
 
-    async def hand_over(self, identifier: str, client: socket.socket, message: Client | RelayedClient) -> None:
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
         deadline = time.monotonic() + self._settings.wake_seconds_max
         async with self.awake(identifier):

@@ -16,11 +16,12 @@ from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import admin_shutdown
 from frontend.wire.connection import PostgresConnection
+from frontend.wire.handover import Client
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.keepalive import enable_keepalive
 from frontend.wire.partial_messages import IncompleteMessages
 from frontend.wire.session_contract import SessionFactory, Startup
-from frontend.wire.startup import RelayedStartup, StartupHandler
+from frontend.wire.startup import StartupHandler
 from frontend.wire.tls import ServerTls, TlsChannel
 from frontend.wire.write_batching import WriteBatcher
 from journal.pending_connections import PendingConnections
@@ -113,19 +114,9 @@ class Listener:
         Path(path).chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         self._servers.append(server)
 
-    async def adopt(self, client: socket.socket, hello: bytes, *, is_direct: bool) -> None:
-        """Serve a TLS connection that another process has accepted. The listener must have a TLS configuration.
-
-        Args:
-            hello: Everything that the other process has read from the start of the TLS handshake.
-            is_direct: The client began with the handshake. Otherwise its SSLRequest has already been answered.
-        """
-        handler = StartupHandler(self, hello, is_direct=is_direct)
-        await asyncio.get_running_loop().connect_accepted_socket(lambda: handler, client)
-
-    async def adopt_relayed(self, relay: socket.socket, peer: tuple[str, int]) -> None:
-        """Serve a client at `peer` (address, port), whose bytes another process copies to and from `relay`."""
-        await asyncio.get_running_loop().connect_accepted_socket(lambda: RelayedStartup(self, peer), relay)
+    async def adopt(self, accepted: socket.socket, client: Client | None = None) -> None:
+        """Serve a connection that another process has accepted. Without `client`, it must be direct and unread."""
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: StartupHandler(self, client), accepted)
 
     async def drain(self, seconds_max: float) -> int:
         """Shut down gracefully and return the number of connections that had to be interrupted.

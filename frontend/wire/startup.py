@@ -32,6 +32,7 @@ from frontend.wire.auth.hba import SECRET_METHODS, AccessRule, Caller
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
+from frontend.wire.handover import Client
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
@@ -73,19 +74,19 @@ class StartupHandler(asyncio.Protocol):
     """The asyncio protocol that handles a connection until its client is authenticated.
 
     Args:
-        hello, is_direct: For a connection that another process has accepted; see `Listener.adopt`.
+        client: Describes a connection that another process has handed over. None if the socket itself does.
     """
 
-    _is_private = False  # see `Caller`
     _peer: tuple[str | None, int]
     _transport: asyncio.Transport  # from `connection_made` on
 
-    def __init__(self, listener: Endpoint, hello: bytes = b"", *, is_direct: bool = False) -> None:
+    def __init__(self, listener: Endpoint, client: Client | None = None) -> None:
         self._listener = listener
-        self._hello = hello
+        self._client = client
+        self._is_private = client is not None and client.protocol == "plain"  # see `Caller`
         self._loop = asyncio.get_running_loop()
         self._channel: TlsChannel | None = None
-        self._direct = is_direct
+        self._direct = client is not None and client.protocol == "direct_tls"
         # Each encryption request is answered once. After a refusal the other may be tried; after TLS, neither.
         self._ssl_answered = False
         self._gss_answered = False
@@ -112,11 +113,12 @@ class StartupHandler(asyncio.Protocol):
             return
         self._peer = peer
         self._listener.pending_connections.enter(self._transport, self._peer[0])
-        if self._hello:
-            assert self._listener.tls is not None
+        if self._client is not None and self._client.received:
             self._ssl_answered = self._gss_answered = True
-            self._channel = TlsChannel(self._listener.tls.context)
-            self._receive(self._hello)
+            if not self._is_private:
+                assert self._listener.tls is not None
+                self._channel = TlsChannel(self._listener.tls.context)
+            self._receive(self._client.received)
 
     def data_received(self, data: bytes) -> None:
         """Process input, deferring TLS handshake data to the listener's handshake queue."""
@@ -292,6 +294,8 @@ class StartupHandler(asyncio.Protocol):
 
     def _find_peer(self) -> tuple[str | None, int] | None:
         """Return the client's (address, port), which is (None, -1) on a Unix socket, or None if that is unknown."""
+        if self._client is not None:
+            return self._client.address, self._client.port
         peer = self._transport.get_extra_info("peername")
         if isinstance(peer, tuple):
             return peer[0], peer[1]
@@ -514,19 +518,6 @@ class StartupHandler(asyncio.Protocol):
         self._deadline.cancel()
         self._listener.pending_connections.leave(self._transport)
         self._listener.admit(self._transport, self._channel, self._startup, self._buffer)
-
-
-class RelayedStartup(StartupHandler):
-    """The login of a client at `peer` (address, port), whose WebSocket `boreal serve` relays through a socket pair."""
-
-    _is_private = True
-
-    def __init__(self, listener: Endpoint, peer: tuple[str, int]) -> None:
-        super().__init__(listener)
-        self._peer = peer
-
-    def _find_peer(self) -> tuple[str | None, int]:
-        return self._peer
 
 
 def _replication(value: str) -> str:

@@ -1,0 +1,26 @@
+"""The description of a client that one process has accepted and another one serves."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+
+class Client(msgspec.Struct, frozen=True):
+    """What accompanies a client's socket, which may be the end of a relay and so says nothing about the client.
+
+    Attributes:
+        address, port: Where the client is. Access rules, policies and logs use these.
+        protocol: What the socket carries:
+            `tls`: PostgreSQL's protocol in TLS, after an SSLRequest that has been answered.
+            `direct_tls`: The same without an SSLRequest.
+            `plain`: PostgreSQL's protocol, from a relay whose own connection to the client is private.
+            `https`: HTTP in TLS.
+        received: The start of that input, which has already been read.
+    """
+
+    address: str
+    port: int
+    protocol: Literal["tls", "direct_tls", "plain", "https"]
+    received: bytes = b""
