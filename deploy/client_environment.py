@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import socket
 from collections.abc import Mapping
@@ -69,10 +70,12 @@ def publish(variables: Mapping[str, str], directory: Path, *, shows_secret: bool
         OSError: The file cannot be written.
     """
     file = directory.absolute() / FILE_NAME
-    replace_file(file, exports(variables).encode(errors="surrogateescape"))
+    lookup = _name_lookup_exports() if "CLUSTER_ZONE" in variables else ""
+    replace_file(file, (exports(variables) + lookup).encode(errors="surrogateescape"))
     shown = {name: value for name, value in variables.items() if shows_secret or name != SECRET_VARIABLE}
     omitted = "" if len(shown) == len(variables) else f" and {SECRET_VARIABLE}"
-    return f"To connect AWS's clients, run `. {shlex.quote(str(file))}`, which sets these{omitted}:\n\n{exports(shown)}"
+    heading = f"To connect AWS's clients, run `. {shlex.quote(str(file))}`, which sets these{omitted}:"
+    return f"{heading}\n\n{exports(shown)}{lookup}"
 
 
 def admin_key(keys: AccessKeys, cluster_arn: str) -> AccessKey | None:
@@ -106,6 +109,16 @@ def publish_for_node(config: Config, port: int, *, shows_secret: bool) -> str:
         f"{publish(variables, Path(config.node.data_directory), shows_secret=shows_secret)}\n"
         "Clients that do not use libpq, such as asyncpg and those for Node.js, also need this line in /etc/hosts:\n\n"
         f"{variables['PGHOSTADDR']} {config.endpoint_name}"
+    )
+
+
+def _name_lookup_exports() -> str:
+    """Return the commands that make Python and Node.js find a service's endpoints, which /etc/hosts cannot list."""
+    folder = Path(__file__).absolute().with_name("name_lookup")
+    preload = f"--require {json.dumps(str(folder / 'preload.cjs'), ensure_ascii=False)}"
+    additions = ("PYTHONPATH", str(folder), ":"), ("NODE_OPTIONS", preload, " ")
+    return "".join(
+        f'export {name}={shlex.quote(value)}"${{{name}:+{separator}${name}}}"\n' for name, value, separator in additions
     )
 
 

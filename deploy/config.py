@@ -274,7 +274,8 @@ class AccessSettings(msgspec.Struct, frozen=True):
         authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
             `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
             the node can log in as any role, and other users as the role with their user name. The dsql
-            profiles are like `scram`, but require TLS and an IAM token in place of a password.
+            profiles are like `scram`, but require TLS and an IAM token in place of a password. `iam-or-password`
+            accepts either, and needs the profile `postgres` and `tls_certificate_file`.
         hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
             `authentication` (see docs/guides/secure.md). Empty means no file.
         ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
@@ -283,6 +284,9 @@ class AccessSettings(msgspec.Struct, frozen=True):
             `access-keys.json` in the data directory. Changes to the file take effect immediately.
         cluster_policy_file: JSON file with the cluster policy for IAM logins. An empty file means no policy. Changes to
             the file take effect immediately, and IAM logins are refused while it is missing or invalid.
+        source_vpcs: The networks that give a client the condition key `aws:SourceVpc` in policies, each written as
+            `vpc-ID=10.0.0.0/8`. The first that contains the client's address applies.
+        organizations: The accounts that have the condition key `aws:PrincipalOrgID`, each written as `o-ID=ACCOUNT`.
         cluster_arn: ARN of the cluster, `arn:aws:dsql:REGION:ACCOUNT:cluster/ID`. Empty means an ID derived from
             `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
         endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
@@ -293,12 +297,14 @@ class AccessSettings(msgspec.Struct, frozen=True):
     tls_key_file: str = ""
     tls_required: bool = True
     tls_client_ca_file: str = ""
-    authentication: Literal["trust-loopback", "scram"] = "trust-loopback"
+    authentication: Literal["trust-loopback", "scram", "iam-or-password"] = "trust-loopback"
     hba_file: str = ""
     ident_file: str = ""
     token_keys_file: str = ""
     access_keys_file: str = ""
     cluster_policy_file: str = ""
+    source_vpcs: tuple[str, ...] = ()
+    organizations: tuple[str, ...] = ()
     cluster_arn: ClusterArn | Literal[""] = ""
     endpoint: HostName | Literal[""] = ""
     endpoint_domain: HostName = "on.aws"
@@ -626,7 +632,15 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
 def _from_text(key: str, text: str, source: str) -> object:
     """Parse an environment variable's value. List settings are comma-separated; others are returned as text."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
-    if key in ("roles", "optimizations_off", "http_allowed_hosts", "http_allowed_origins", "kms_keys_allowed"):
+    if key in (
+        "roles",
+        "optimizations_off",
+        "http_allowed_hosts",
+        "http_allowed_origins",
+        "kms_keys_allowed",
+        "source_vpcs",
+        "organizations",
+    ):
         return parts
     if key != "members":
         return text
@@ -653,6 +667,15 @@ def _check_together(config: Config) -> None:
         check_kms_key(config.encryption.kms_key)
     if access.hba_file and access.authentication != "trust-loopback":
         raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
+    if access.authentication == "iam-or-password" and not (node.profile == "postgres" and access.tls_certificate_file):
+        raise ConfigError("authentication iam-or-password requires the profile postgres and tls_certificate_file")
+    if access.source_vpcs or access.organizations:
+        from frontend.wire.auth.policies import parse_memberships  # few nodes have policies
+
+        try:
+            parse_memberships(access.source_vpcs, access.organizations)
+        except ValueError as error:
+            raise ConfigError(str(error)) from None
     for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
         if getattr(access, key) and not access.hba_file:
             raise ConfigError(f"{key} requires hba_file")

@@ -15,7 +15,6 @@ import itertools
 import json
 import os
 import random
-import shlex
 import signal
 import statistics
 import subprocess
@@ -56,6 +55,13 @@ def _children(process: int) -> list[int]:
     return []
 
 
+def sourced(file: Path) -> dict[str, str]:
+    """Return the variables that a shell script exports in an empty environment."""
+    output = subprocess.check_output(["/bin/sh", "-c", '. "$0"; env', file], env={}, text=True)
+    variables = dict(line.split("=", 1) for line in output.splitlines())
+    return {name: value for name, value in variables.items() if f"export {name}=" in file.read_text()}
+
+
 class Service:
     """A `boreal serve` process on free ports, which runs inside a `with` block.
 
@@ -75,8 +81,7 @@ class Service:
 
     def __enter__(self) -> Self:
         self.start()
-        lines = (self.data / "dsql.env").read_text().splitlines()
-        self.variables = dict(shlex.split(line)[1].split("=", 1) for line in lines)
+        self.variables = sourced(self.data / "dsql.env")
         self.api: Any = boto3.Session(
             self.variables["AWS_ACCESS_KEY_ID"], self.variables["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1"
         ).client(

@@ -22,7 +22,9 @@ from journal.system import require_linux
 @click.option("--api-port", type=int, metavar="N", help="Port of the API; 0 picks a free port [default: 8400].")
 @click.option("--region", metavar="NAME", help="Region in ARNs and endpoints [default: us-east-1].")
 @click.option("--domain", metavar="NAME", help="Endpoints are ID.dsql.REGION.DOMAIN [default: on.aws].")
-@click.option("--profile", type=click.Choice(["dsql", "dsql-strict"]), help="Profile of all clusters [default: dsql].")
+@click.option(
+    "--profile", type=click.Choice(["postgres", "dsql", "dsql-strict"]), help="Profile of all clusters [default: dsql]."
+)
 @seconds_option("--idle-seconds", type=float, help="Idle time until a cluster sleeps [default: 300].")
 @file_option("--config", "config_file", help="TOML configuration file.")
 def serve(config_file: Path | None, **flags: Any) -> None:

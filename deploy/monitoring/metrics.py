@@ -574,14 +574,15 @@ METRICS: tuple[Metric, ...] = (
 
 
 class NodeMetrics(Collector):
-    """prometheus_client collector for `METRICS`."""
+    """prometheus_client collector for `METRICS`, or for some of them."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, metrics: Sequence[Metric] = METRICS) -> None:
+        self._metrics = metrics
         self._node = node
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Yield the current value of every metric that applies to the node."""
-        for kind, name, text, read, labels in METRICS:
+        for kind, name, text, read, labels in self._metrics:
             value = read(self._node)
             if value is None:
                 continue

@@ -106,7 +106,7 @@ def read_rules(config: Config) -> list[AccessRule | FaultyLine]:
     """Parse the current contents of `hba_file`, or return the built-in rules if it is not set."""
     if config.access.hba_file:
         return _read(config.access.hba_file, parse_rules)
-    if config.node.profile != "postgres":
+    if config.node.profile != "postgres" or config.access.authentication == "iam-or-password":
         return parse_rules(ALWAYS_IAM)
     return parse_rules(ALWAYS_SCRAM if config.access.authentication == "scram" else LOOPBACK_TRUST)
 
@@ -130,7 +130,7 @@ def _token_keys(access: AccessSettings) -> Sequence[Ed25519PublicKey]:
 def _iam(config: Config) -> IamVerifier:
     from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys  # imported lazily, like `tokens`
     from frontend.wire.auth.iam import IamLogin
-    from frontend.wire.auth.policies import InvalidPolicy, read_policy
+    from frontend.wire.auth.policies import InvalidPolicy, parse_memberships, read_policy
 
     keys = AccessKeys(config.access_keys_path)
     policy_file = Path(config.access.cluster_policy_file) if config.access.cluster_policy_file else None
@@ -140,7 +140,15 @@ def _iam(config: Config) -> IamVerifier:
             read_policy(policy_file)
     except (AccessKeyError, InvalidPolicy) as error:
         raise ConfigError(str(error)) from error
-    return IamLogin(keys, policy_file, config.arn, config.aws_region, config.endpoint_name)
+    return IamLogin(
+        keys,
+        policy_file,
+        config.arn,
+        config.aws_region,
+        config.endpoint_name,
+        parse_memberships(config.access.source_vpcs, config.access.organizations),
+        accepts_passwords=config.access.authentication == "iam-or-password",
+    )
 
 
 def _read(file: str, parse: Callable[[str], list[Entry | FaultyLine]]) -> list[Entry | FaultyLine]:

@@ -56,6 +56,7 @@ class NodeHttpServer:
 
     Args:
         others: Callback that returns all authenticated clients on both ports.
+        is_tenant: The node is a cluster of `boreal serve`, whose admin API is only on its Unix socket.
     """
 
     def __init__(
@@ -64,8 +65,10 @@ class NodeHttpServer:
         admission: Authenticator,
         control: Control,
         others: Callable[[], Collection[LoggedIn]],
+        *,
+        is_tenant: bool = False,
     ) -> None:
-        login = Login(admission, node.view, others)
+        self.login = login = Login(admission, node.view, others, is_tenant=is_tenant)
         config, ports = node.config, node.config.ports
         limits = SqlLimits(
             ports.http_sql_request_bytes_max,
@@ -74,7 +77,8 @@ class NodeHttpServer:
             ports.http_sql_seconds_max,
         )
         self._sql = SqlEndpoint(partial(_listener_of, node), limits)
-        routes = AdminHandlers(control).routes + self._sql.routes + console_routes(partial(_site, config, login))
+        routes = [] if is_tenant else AdminHandlers(control).routes
+        routes += self._sql.routes + console_routes(partial(_site, config, login))
         self._streams: StreamEndpoint | None = None
         if (sql := node.sql) is not None and sql.services.backend.stream is not None:
             self._streams = StreamEndpoint(sql.services, sql.services.backend.stream, login, VERSION, sql.registry)
@@ -100,6 +104,11 @@ class NodeHttpServer:
         """Return the clients that are reading the change stream."""
         return self._streams.readers if self._streams is not None else []
 
+    @property
+    def has_sessions(self) -> bool:
+        """Check whether a stream is open or a result is being sent. SQL sessions belong to the PostgreSQL listener."""
+        return bool(self.readers) or any(each.is_sending_result for each in self._server.connections())
+
     async def drain(self) -> None:
         """Close all change streams, so that their clients resume on another node."""
         if self._streams is not None:
@@ -114,7 +123,7 @@ class NodeHttpServer:
 
 def _site(config: Config, login: Login, request: web.Request) -> Site:
     site = Site(profile=config.node.profile, trusts=login.trusts(request), is_witness=not config.node.runs_sql)
-    if config.node.profile != "postgres":
+    if config.node.profile != "postgres" or config.access.authentication == "iam-or-password":
         site.region, site.endpoint = config.aws_region, config.endpoint_name
     return site
 

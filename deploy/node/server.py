@@ -84,7 +84,9 @@ from storage.view import StorageView
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
     from deploy.node.sql_part import SqlPart
+    from frontend.http.connections import HandedOver
     from frontend.services.node_state import Services
+    from frontend.wire.handover import Client
     from frontend.wire.listener import Listener
 
 logger = logging.getLogger(__name__)
@@ -97,7 +99,7 @@ class Node:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
         hosted_as: For a cluster of `boreal serve` or a forked gateway, a number from 1 that distinguishes it from its
-            siblings. Such a node opens no port for clients: its parent passes them (`Listener.adopt`, `adopt_http`).
+            siblings. Such a node opens no port for clients: its parent passes them (`adopt`, `adopt_http`).
             Its admin API is a Unix socket in `pg_socket_directory`.
 
     Attributes:
@@ -336,18 +338,28 @@ class Node:
         await load_module("deploy.node.http")
         await self._start_http(sockets, control)
 
-    async def adopt_http(self, client: socket.socket) -> None:
+    async def adopt(self, accepted: socket.socket, client: Client) -> None:
+        """Serve a client of `boreal serve`. The node must run SQL, and calls must not overlap."""
+        from frontend.http.connections import HandedOver  # already loaded by the fork server
+
+        assert self.listener is not None
+        if client.protocol == "https":
+            await self.adopt_http(accepted, HandedOver(client, self.listener.pending_connections))
+        else:
+            await self.listener.adopt(accepted, client)
+
+    async def adopt_http(self, client: socket.socket, handed_over: HandedOver | None = None) -> None:
         """Serve an HTTP connection that another process has accepted. Calls must not overlap."""
         if self.http is None:
             self._closing.push_async_callback(self._close_http, [])
-            await self._start_http([], self._control)
+            await self._start_http([], self._control, is_tenant=handed_over is not None)
         assert self.http is not None
-        await self.http.adopt(client)
+        await self.http.adopt(client, handed_over)
 
-    async def _start_http(self, sockets: list[socket.socket], control: Control) -> None:
+    async def _start_http(self, sockets: list[socket.socket], control: Control, *, is_tenant: bool = False) -> None:
         from deploy.node.http import NodeHttpServer
 
-        self.http = NodeHttpServer(self, self._admission, control, self._logged_in)
+        self.http = NodeHttpServer(self, self._admission, control, self._logged_in, is_tenant=is_tenant)
         await self.http.start(sockets, self._tls)
 
     async def _close_http(self, sockets: list[socket.socket]) -> None:
@@ -359,6 +371,16 @@ class Node:
             each.close()
 
     # ── status ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def login_count(self) -> int:
+        """Return the number of logins so far, over both protocols."""
+        return (self.listener.admitted_count if self.listener else 0) + (self.http.login.count if self.http else 0)
+
+    @property
+    def has_sessions(self) -> bool:
+        """Check whether an authenticated client is being served, over either protocol."""
+        return bool((self.listener and self.listener.connections) or (self.http and self.http.has_sessions))
 
     @property
     def has_joined(self) -> bool:

@@ -28,6 +28,7 @@ from deploy.node.context import keep_running, load_module, naming
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.node.journal_part import JournalPart
 from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE
+from deploy.node.saved_counters import load_counters, save_counters
 from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
@@ -118,6 +119,7 @@ class SqlPart(ABC):
         journal.oldest_snapshot = services.oldest_snapshot
         self._usage_saver = UsageSaver(services.usage)
         services.statement_statistics.load(context.directory / STATEMENTS_NAME)
+        load_counters(services, context.directory)
         self._watch(watchdog)
         context.closing.callback(services.index_builds.stop)  # before the watchdog and the workers
         self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
@@ -431,6 +433,7 @@ class SqlPart(ABC):
             await self.listener.drain(self.config.lifecycle.drain_seconds)
         await self._usage_saver.save()
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
+        save_counters(services, self.context.directory)
         returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
         services.usage.publish(published.set)
         services.sequences.release_unused(returned.set)

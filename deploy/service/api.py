@@ -2,7 +2,7 @@
 
     request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
 
-Every request but those for the console (`console.py`) takes this path, including one for an unknown URL, so an
+Every request but those for `console.py` and `metrics.py` takes this path, including one for an unknown URL, so an
 unauthenticated caller learns nothing and every refusal is audited.
 """
 
@@ -26,6 +26,7 @@ from deploy.service.audit import AuditLog, Entry, Identity
 from deploy.service.clusters import ClusterStore
 from deploy.service.console import ServiceConsole
 from deploy.service.lifecycle import Lifecycle
+from deploy.service.metrics import ServiceMetrics
 from deploy.service.model import OPERATIONS, ApiError, decode_request, invalid
 from deploy.service.operations import Caller, Operations, Response
 from deploy.service.settings import ServiceSettings
@@ -69,6 +70,7 @@ async def serve_api(
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
     application.router.add_routes(console.routes)
+    application.router.add_get("/metrics", ServiceMetrics(settings, store, supervisor).handle)
     application.on_shutdown.append(console.close)
     for name, (method, path, _) in OPERATIONS.items():
         application.router.add_route(method, path, partial(handler.handle, name))
@@ -147,7 +149,7 @@ class _Handler:
             raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
         self._call_count += 1
         try:
-            return await self._operations.call(decoded, Caller(key, entry.source_address))
+            return await self._operations.call(decoded, Caller(key, entry.source_address, self._settings.memberships))
         finally:
             self._call_count -= 1
 

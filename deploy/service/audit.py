@@ -1,8 +1,8 @@
-"""The audit log of the API: one JSON object per call, with the field names of CloudTrail.
+"""The audit log of the service: one JSON object per API call or login, with the field names of CloudTrail.
 
 The log is `audit.log` and its predecessor `audit.log.1`, each at most half of the size limit. Entries of
 unauthenticated calls are limited in rate, because anyone can make such calls and could otherwise push all other entries
-out.
+out. Logins have a pair of files of their own for the same reason: every SQL request over HTTP is one.
 """
 
 from __future__ import annotations
@@ -21,15 +21,16 @@ from journal.durable_files import fsync_directory
 logger = logging.getLogger(__name__)
 
 FILE_NAME = "audit.log"
+LOGINS_FILE_NAME = "audit-logins.log"
 UNAUTHENTICATED_PER_MINUTE_MAX = 100
 
 
-class Identity(msgspec.Struct, rename="camel"):
-    """The access key that signed a call."""
+class Identity(msgspec.Struct, rename="camel", omit_defaults=True):
+    """The access key that signed a call. A login has only the `arn`, and none if it used no token."""
 
-    access_key_id: str
-    arn: str
-    account_id: str
+    access_key_id: str = ""
+    arn: str = ""
+    account_id: str = ""
 
 
 class Entry(msgspec.Struct, rename="camel", omit_defaults=True):
@@ -49,36 +50,42 @@ class Entry(msgspec.Struct, rename="camel", omit_defaults=True):
     error_code: str | None = None
     error_message: str | None = None
     unauthenticated_calls_omitted: int = 0
+    event_count: int = 1
 
 
 class AuditLog:
     """Appends entries to the audit log in a directory."""
 
-    def __init__(self, directory: Path, bytes_max: int) -> None:
-        self._path = directory / FILE_NAME
+    def __init__(self, directory: Path, bytes_max: int, name: str = FILE_NAME) -> None:
+        self._path = directory / name
         self._file_bytes_max = bytes_max // 2
         self._lock = asyncio.Lock()
         self._minute = self._unauthenticated = self._omitted = 0
 
-    async def write(self, entry: Entry) -> None:
-        """Append an entry, durably if the call has changed something.
+    async def write(self, *entries: Entry) -> None:
+        """Append entries, durably if a call has changed something.
 
         The call has already taken effect, so an entry that cannot be written goes to the service's own log.
         """
+        if lines := b"".join(map(self._line, entries)):
+            is_durable = not all(entry.read_only or entry.error_code for entry in entries)
+            try:
+                async with self._lock:
+                    await asyncio.to_thread(self._append, lines, is_durable=is_durable)
+            except OSError as error:
+                logger.error("could not write to %s: %s: %s", self._path, error, lines.decode().rstrip())
+
+    def _line(self, entry: Entry) -> bytes:
+        """Encode an entry, or return b"" if it is only counted."""
         if entry.user_identity is None:
             if (minute := int(time.monotonic() // 60)) != self._minute:
                 self._minute, self._unauthenticated = minute, 0
             self._unauthenticated += 1
             if self._unauthenticated > UNAUTHENTICATED_PER_MINUTE_MAX:
-                self._omitted += 1
-                return
+                self._omitted += entry.event_count
+                return b""
         entry.unauthenticated_calls_omitted, self._omitted = self._omitted, 0
-        line = msgspec.json.encode(entry) + b"\n"
-        try:
-            async with self._lock:
-                await asyncio.to_thread(self._append, line, is_durable=not (entry.read_only or entry.error_code))
-        except OSError as error:
-            logger.error("could not write to %s: %s: %s", self._path, error, line.decode().rstrip())
+        return msgspec.json.encode(entry) + b"\n"
 
     def _append(self, line: bytes, *, is_durable: bool) -> None:
         if self._path.exists() and self._path.stat().st_size + len(line) > self._file_bytes_max:

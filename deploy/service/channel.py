@@ -67,6 +67,44 @@ class Status(msgspec.Struct, frozen=True):
     is_refusal: bool = False
 
 
+class Login(msgspec.Struct, frozen=True):
+    """A login, which was refused if it has a `reason`. What is unknown is empty."""
+
+    role: str
+    database: str
+    address: str
+    principal: str
+    reason: str
+
+
+LOGINS_MAX = 1000
+COUNTERS = {
+    "boreal_transactions": "counter",
+    "boreal_errors": "counter",
+    "boreal_lock_waits": "counter",
+    "boreal_dpus": "counter",
+    "boreal_statement_read_bytes": "counter",
+    "boreal_statement_written_bytes": "counter",
+    "boreal_commit_seconds": "histogram",
+}
+GAUGES = ("boreal_sessions", "boreal_transactions_open", "boreal_memory_used_bytes", "boreal_view_file_bytes")
+Series = tuple[str, tuple[tuple[str, str], ...]]
+"""The name of a time series, and the names and values of its labels."""
+
+
+class Activity(msgspec.Struct, frozen=True):
+    """What has happened in a cluster since its previous `Activity`.
+
+    Attributes:
+        logins: At most `LOGINS_MAX` distinct logins, and how often each has occurred.
+        increases, gauges: By how much the `COUNTERS` have risen, and the current values of the `GAUGES`.
+    """
+
+    logins: list[tuple[Login, int]]
+    increases: list[tuple[Series, float]]
+    gauges: list[tuple[Series, float]]
+
+
 class Stopping(msgspec.Struct, frozen=True):
     """The cluster takes no more clients."""
 
@@ -112,5 +150,5 @@ class Report(msgspec.Struct, frozen=True):
 
 Message = (
     Start | Client | Cancel | Reload | Sleep | Accepted
-    | Forked | Status | Load | Report | Stopping | Stopped
+    | Forked | Status | Activity | Load | Report | Stopping | Stopped
 )  # fmt: skip

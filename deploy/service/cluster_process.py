@@ -24,6 +24,7 @@ from deploy.data_directory import lock, wait_until_free
 from deploy.keys.fscrypt import remove_key
 from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
+from deploy.service.activity_reporter import ActivityReporter
 from deploy.service.channel import Cancel, Client, Reload, Sleep, Start, Status, Stopped, Stopping
 from deploy.service.wake_file import write_wake_time
 from frontend.offload.channel import Channel
@@ -68,10 +69,12 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         config = start.config.replace(pg_socket_directory=f"/proc/{os.getpid()}/cwd")
         node = Node(config, hosted_as=start.number)
         await node.start()
+        reporter = ActivityReporter(node, channel)
         tune_garbage_collection()
         due_seconds = await _ClusterProcess(node, channel, start.idle_seconds).serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
         await node.stop()
+        await reporter.finish()
         with lock(data):
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
@@ -155,12 +158,12 @@ class _ClusterProcess:
         return self._own_bytes + sum(private_bytes(worker.process.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
-        listener = self._listener
-        if has_logins := listener.admitted_count != self._admitted_count:
-            self._admitted_count, self._login_at = listener.admitted_count, time.monotonic()
-        if listener.connections or has_logins:
+        node = self._node
+        if has_logins := node.login_count != self._admitted_count:
+            self._admitted_count, self._login_at = node.login_count, time.monotonic()
+        if node.has_sessions or has_logins:
             self._idle_until = time.monotonic() + self._idle_seconds
-        if listener.connections or self._node.work_due_seconds() <= self._linger_seconds:
+        if node.has_sessions or node.work_due_seconds() <= self._linger_seconds:
             return None
         return self._idle_until
 
@@ -168,10 +171,10 @@ class _ClusterProcess:
         """Wait while all slots for unauthenticated connections are taken, but only as long as logins succeed.
 
         The clients that have waited for a wake-up arrive together, and must not evict each other. A flood of
-        connections that never log in must, or it would block the channel.
+        connections that never log in must, or it would block the channel. An HTTP client may take two slots.
         """
         pending = self._listener.pending_connections
-        while len(pending) >= pending.count_max and time.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
+        while 2 * len(pending) >= pending.count_max and time.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(POLL_SECONDS[0])
 
     async def _receive(self) -> None:
@@ -184,7 +187,7 @@ class _ClusterProcess:
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
                     await self._wait_for_login_slot()
                     try:
-                        await listener.adopt(client, message)
+                        await self._node.adopt(client, message)
                     except OSError as error:
                         logger.info("a client left before it could be served: %s", error)
                         client.close()

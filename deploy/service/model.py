@@ -210,7 +210,7 @@ class Unsupported(NamedTuple):
 
 UNSUPPORTED_MEMBERS = {
     "multiRegionProperties": Unsupported("each cluster of the service is a single node"),
-    "metricGroups": Unsupported("query pg_stat_statements in the cluster instead", []),
+    "metricGroups": Unsupported("GET /metrics on this port has the metrics of every cluster", []),
     "ephemeral": Unsupported("delete the cluster with DeleteCluster"),
     "earlyAccess": Unsupported("there are no early-access features", []),
     "versions": Unsupported("all clusters run the version of the service", []),

@@ -30,7 +30,7 @@ from deploy.service.lifecycle import Lifecycle
 from deploy.service.model import ApiError, invalid
 from deploy.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKey
-from frontend.wire.auth.policies import InvalidPolicy, is_allowed, parse_policy
+from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, parse_policy
 
 RECEIPTS_MAX = 16
 """How many of a cluster's latest changes can be retried with their client token."""
@@ -48,10 +48,12 @@ class Caller(NamedTuple):
 
     key: AccessKey
     address: str
+    memberships: Memberships = NO_MEMBERSHIPS
 
     def may(self, action: str, arn: str, policy: str = "") -> bool:
         """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
-        return is_allowed(self.key, f"dsql:{action}", arn, self.address, parse_policy(policy) if policy else None)
+        parsed = parse_policy(policy) if policy else None
+        return is_allowed(self.key, f"dsql:{action}", arn, self.address, parsed, self.memberships)
 
     def require(self, action: str, arn: str, policy: str = "") -> None:
         """Raise AccessDeniedException unless the caller may perform the action."""
@@ -235,8 +237,11 @@ class Operations:
         return cluster, self._summary(cluster)
 
     def _vpc_endpoint(self, request: model.ById, cluster: Cluster, caller: Caller) -> Result:
-        """Return a well-formed name that leads nowhere. Terraform's provider fails every read without one."""
-        return cluster, {"serviceName": f"com.amazonaws.{self._settings.region}.dsql-boreal"}
+        """Return the cluster's endpoint, which is private for the clients in `source_vpcs`."""
+        return cluster, {
+            "serviceName": f"com.amazonaws.{self._settings.region}.dsql-boreal",
+            "clusterVpcEndpoint": self._settings.endpoint(cluster.identifier),
+        }
 
     def _summary(self, cluster: Cluster) -> Response:
         return {

@@ -1,10 +1,13 @@
-"""The PostgreSQL port of all clusters. It finds a client's cluster by the TLS server name (SNI) and hands it over.
+"""The client port of all clusters. It finds a client's cluster by the TLS server name (SNI) and hands it over.
 
     accept ─▶ GSSENCRequest: "N" ─▶ SSLRequest: "S" ─▶ ClientHello ─▶ the socket and the bytes read go to the cluster
                  └─ CancelRequest ─▶ the cluster that issued the key       └─ no such cluster: handshake, ErrorResponse
 
 The cluster does the handshake itself, so it sees the client's address, and the router is not in the path of queries.
-The router does a handshake only to deliver an error, because a client that has been told "S" reads nothing else.
+A client that starts with TLS and does not offer the ALPN protocol `postgresql` speaks HTTPS, and is routed likewise.
+
+The router does the handshake only if the server name leads to no cluster. It then relays the session if the startup
+packet has an `amzn-cluster-id`, and otherwise delivers the error.
 """
 
 from __future__ import annotations
@@ -21,8 +24,12 @@ from deploy.service.channel import Client
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
 from frontend.errors import SqlError
+from frontend.http.errors import HttpError
 from frontend.wire.codec import messages
-from frontend.wire.tls import FIRST_BYTE, ServerTls, TlsChannel
+from frontend.wire.keepalive import DEFAULTS
+from frontend.wire.startup import CLUSTER_ID_OPTIONS
+from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
+from journal import system
 from journal.pending_connections import PendingConnections
 
 logger = logging.getLogger(__name__)
@@ -33,11 +40,17 @@ INPUT_BYTES_MAX = 32 << 10
 It counts ciphertext, because TLS can consume any amount of input without producing plaintext.
 """
 COUNT_MAX = 2048
-"""Limit on the connections that the router is talking to, and also on those that wait for their cluster."""
+"""Limit on the connections that the router is talking to, and also on those that wait for their cluster.
+
+Half as many may be relayed, because each of those takes two file descriptors.
+"""
 ADDRESS_COUNT_MAX = 32
 SECONDS_MAX = 20.0
 """Time for a client to name its cluster, and to receive an error."""
 _ACCEPT_PAUSE_SECONDS = 0.1
+_RELAY_BYTES = 64 << 10
+_NO_CLUSTER = ("08004", "08006")
+_SERVER_NAME, _ALPN = 0, 16
 _RECORD_HEADER = struct.Struct("!BHH")
 _CANCEL = struct.Struct("!III")
 
@@ -96,6 +109,39 @@ class ClientConnection:
         """Send data, encrypted if TLS has started."""
         await self._loop.sock_sendall(self.socket, data if self.tls is None else self.tls.encrypt(data))
 
+    async def refuse_http(self, error: SqlError) -> None:
+        """Respond to an HTTP request with an error."""
+        body = HttpError.of(error).body
+        status = b"404 Not Found" if error.sqlstate in _NO_CLUSTER else b"503 Service Unavailable"
+        head = b"HTTP/1.1 %b\r\nContent-Type: application/json\r\nContent-Length: %d\r\nConnection: close\r\n\r\n"
+        await self.send(head % (status, len(body)) + body)
+        await self.peek(INPUT_BYTES_MAX)  # closing with unread input would reset the connection, and lose the response
+
+    async def relay(self, cluster: socket.socket) -> None:
+        """Copy between the client's TLS session and a non-blocking socket until either side closes."""
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        self.socket.setsockopt(socket.IPPROTO_TCP, system.TCP_KEEPIDLE, DEFAULTS["tcp_keepalives_idle"])
+        pumps = [self._loop.create_task(pump(cluster)) for pump in (self._to_cluster, self._to_client)]
+        try:
+            ended, _ = await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for pump in pumps:
+                pump.cancel()
+            await asyncio.gather(*pumps, return_exceptions=True)
+        ended.pop().result()
+
+    async def _to_cluster(self, cluster: socket.socket) -> None:
+        assert self.tls is not None
+        while not self.tls.closed_by_peer and (data := await self._loop.sock_recv(self.socket, _RELAY_BYTES)):
+            with contextlib.suppress(ConnectionError):  # the cluster has closed, and its last error may still be unread
+                await self._loop.sock_sendall(cluster, self.tls.receive(data))
+            await asyncio.sleep(0)  # neither call yields while its socket is ready
+
+    async def _to_client(self, cluster: socket.socket) -> None:
+        while data := await self._loop.sock_recv(cluster, _RELAY_BYTES):
+            await self.send(data)
+            await asyncio.sleep(0)
+
     async def _received(self, data: bytes) -> None:
         if self.tls is not None:
             data = self.tls.receive(data)
@@ -107,7 +153,7 @@ class Router:
     """Routes the clients of the listening sockets to their clusters.
 
     Attributes:
-        tls: The configuration with which errors are delivered.
+        tls: The configuration with which errors are delivered and sessions are relayed.
     """
 
     def __init__(self, settings: ServiceSettings, supervisor: Supervisor, tls: ServerTls) -> None:
@@ -116,7 +162,7 @@ class Router:
         self._supervisor = supervisor
         self._count_max = min(COUNT_MAX, descriptor_limit() // 4)
         self._pending = PendingConnections(self._count_max, ADDRESS_COUNT_MAX, SECONDS_MAX)
-        self._waiting_count = 0
+        self._waiting_count = self._relayed_count = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self, sockets: Sequence[socket.socket]) -> None:
@@ -166,33 +212,68 @@ class Router:
                 await self._finish(connection, packet, refusal)
                 return
             await connection.send(b"S")
-        name = server_name(await connection.client_hello())
+        hello = await connection.client_hello()
+        is_https = is_direct and bytes([len(ALPN)]) + ALPN.encode() not in _extension(hello, _ALPN)
+        client = Client(address, port, "https" if is_https else "direct_tls" if is_direct else "tls", connection.buffer)
         self._pending.leave(connection)
         try:
-            client = Client(address, port, "direct_tls" if is_direct else "tls", connection.buffer)
-            await self._hand_over(name, connection, client)
+            await self._hand_over(server_name(hello), connection.socket, client)
         except SqlError as error:
             self._pending.enter(connection, address)
-            await connection.start_tls(self.tls)
-            await self._finish(connection, await connection.packet(), error)
+            await self._end_tls(connection, client, error)
 
-    async def _hand_over(self, name: str, connection: ClientConnection, client: Client) -> None:
+    async def _end_tls(self, connection: ClientConnection, client: Client, refusal: SqlError) -> None:
+        """Do the handshake of a client that could not be handed over, and then relay or refuse it."""
+        await connection.start_tls(self.tls)
+        if client.protocol == "https" and (await connection.peek(1)).isalpha():
+            await connection.refuse_http(refusal)
+            return
+        packet = await connection.packet()
+        try:
+            if refusal.sqlstate in _NO_CLUSTER and (identifier := _cluster_option(packet)):
+                received = (len(packet) + 4).to_bytes(4) + packet + connection.buffer
+                await self._relay(identifier, connection, Client(client.address, client.port, "plain", received))
+                return
+        except SqlError as error:
+            refusal = error
+        await self._finish(connection, packet, refusal)
+
+    async def _relay(self, identifier: str, connection: ClientConnection, client: Client) -> None:
+        if self._relayed_count >= self._count_max // 2:
+            message = "unable to accept connection, too many clients use amzn-cluster-id"
+            raise SqlError("53300", message, hint="Connect to the cluster's endpoint, or try again later.")
+        here, there = socket.socketpair()
+        self._pending.leave(connection)  # the cluster limits the login from here on
+        self._relayed_count += 1
+        try:
+            with there:
+                await self._hand_over(identifier, there, client)
+            here.setblocking(False)
+            await connection.relay(here)
+        except SqlError:
+            self._pending.enter(connection, client.address)
+            raise
+        finally:
+            self._relayed_count -= 1
+            here.close()
+
+    async def _hand_over(self, name: str, accepted: socket.socket, client: Client) -> None:
         if not name:
             raise SqlError(
                 "08006",
                 "unable to accept connection, SNI was not received",
                 hint=f"Connect to the host name {self._settings.endpoint('ID')}, not to an address, with a driver that "
-                "supports server name indication (SNI).",
+                "supports server name indication (SNI), or add the option -c amzn-cluster-id=ID.",
             )
         identifier = name.partition(".")[0]
-        if self._supervisor.offer(identifier, connection.socket, client):
+        if self._supervisor.offer(identifier, accepted, client):
             return
         if self._waiting_count >= self._count_max:
             message = "unable to accept connection, too many clients are waiting for their clusters"
             raise SqlError("53300", message, hint="Try again later.")
         self._waiting_count += 1
         try:
-            await self._supervisor.hand_over(identifier, connection.socket, client)
+            await self._supervisor.hand_over(identifier, accepted, client)
         finally:
             self._waiting_count -= 1
 
@@ -204,18 +285,32 @@ class Router:
             self._supervisor.cancel(*_CANCEL.unpack(packet)[1:])
 
 
+def _cluster_option(packet: bytes) -> str:
+    """Return the `amzn-cluster-id` of a StartupMessage, or "". Raise SqlError if the message is malformed."""
+    if messages.startup_code(packet) >> 16 != 3:
+        return ""
+    parameters = messages.parse_startup(packet)
+    settings = dict(messages.parse_options(parameters.get("options", ""))) | parameters
+    return next((settings[name] for name in CLUSTER_ID_OPTIONS if name in settings), "")
+
+
 def server_name(hello: bytes) -> str:
     """Return the lower-case server name in the body of a ClientHello, or "" if it has none or is malformed.
 
-    See RFC 8446, section 4.1.2, and RFC 6066, section 3.
+    See RFC 6066, section 3: a list holds one name, after the list's length and the name's type and length.
     """
+    return _extension(hello, _SERVER_NAME)[5:].decode("latin-1").lower()
+
+
+def _extension(hello: bytes, wanted: int) -> bytes:
+    """Return the data of an extension in the body of a ClientHello (RFC 8446, section 4.1.2), or b""."""
     offset = 2 + 32  # version and random
     for length_bytes in (1, 2, 1):  # session ID, cipher suites, compression methods
         offset += length_bytes + int.from_bytes(hello[offset : offset + length_bytes])
     offset += 2  # length of the extensions
     while offset + 4 <= len(hello):
         kind, length = struct.unpack_from("!HH", hello, offset)
-        if kind == 0:  # a list that holds one name, after the list's length and the name's type and length
-            return hello[offset + 9 : offset + 4 + length].decode("latin-1").lower()
+        if kind == wanted:
+            return hello[offset + 4 : offset + 4 + length]
         offset += 4 + length
-    return ""
+    return b""

@@ -11,6 +11,7 @@ from msgspec import Meta
 from deploy.certificates import LocalTls
 from deploy.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load
 from deploy.logs import LogFormat
+from frontend.wire.auth.policies import Memberships, parse_memberships
 
 ACCESS_KEYS_NAME = "access-keys.json"
 ADDRESSES_NAME = "addresses.json"
@@ -35,6 +36,11 @@ CLUSTER_TUNABLE = (
     "commit_failure_share",
     "conflict_window_seconds",
     "connections_max",
+    "http_allowed_origins",
+    "http_sql_request_bytes_max",
+    "http_sql_result_bytes_max",
+    "http_sql_rows_max",
+    "http_sql_seconds_max",
     "kms_check_seconds",
     "kms_grace_seconds",
     "log_lock_waits",
@@ -74,7 +80,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         api_host, api_port: Address and port of the API. On a non-loopback address the API uses TLS.
         region: The region in ARNs and endpoints, for which requests and tokens must be signed.
         domain: The endpoint of a cluster is `ID.dsql.REGION.DOMAIN`.
-        profile: The profile of all clusters.
+        profile: The profile of all clusters. With `postgres`, roles can log in with a password as well as a token.
+        source_vpcs, organizations: As for a node. They apply to API calls and to logins.
         idle_seconds: A cluster goes to sleep after it has had no session for this long.
         awake_max: Maximum number of clusters that are awake. At the limit, the cluster that has been idle longest goes
             to sleep early. If none is idle, the clients of other clusters wait.
@@ -89,7 +96,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             they are not encrypted.
         kms_keys_allowed: The keys that CreateCluster may name, as patterns in which `*` matches anything and
             `{account}` stands for the caller's account. The service uses them with its own credentials.
-        audit_bytes_max: Maximum size of the audit log's files together. The oldest entries are removed first.
+        audit_bytes_max: Maximum size of the audit log of API calls, and of that of logins. The oldest entries are
+            removed first.
     """
 
     data_directory: str = "./boreal-service"
@@ -99,7 +107,9 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     api_port: Port = 8400
     region: Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,20}\Z")] = "us-east-1"
     domain: Annotated[str, Meta(pattern=r"^[a-z0-9-]+(\.[a-z0-9-]+)*\Z", max_length=150)] = "on.aws"
-    profile: Literal["dsql", "dsql-strict"] = "dsql"
+    profile: Literal["postgres", "dsql", "dsql-strict"] = "dsql"
+    source_vpcs: tuple[str, ...] = ()
+    organizations: tuple[str, ...] = ()
     idle_seconds: Duration = 300.0
     awake_max: Annotated[int, Meta(ge=1, le=2000)] = 100
     awake_bytes_max: Annotated[int, Meta(ge=0)] = 0
@@ -138,6 +148,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         """Check whether the API is reachable from other machines, and so must use TLS."""
         return not is_loopback(self.api_host)
 
+    @property
+    def memberships(self) -> Memberships:
+        """Return the VPCs and organizations that policies refer to."""
+        return parse_memberships(self.source_vpcs, self.organizations)
+
     def cluster_config(self) -> Config:
         """Return the node settings that all clusters share. Raise ConfigError if `cluster_settings` is invalid."""
         for name in self.cluster_settings.keys() - CLUSTER_TUNABLE:
@@ -147,6 +162,9 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             **CLUSTER_DEFAULTS,
             **self.cluster_settings,
             **{name: getattr(self, name) for name in ("region", "pg_port", "profile", "log_level", "log_format")},
+            "authentication": "iam-or-password" if self.profile == "postgres" else "scram",
+            "source_vpcs": self.source_vpcs,
+            "organizations": self.organizations,
             "kms_key": self.kms_key,
             "access_keys_file": str(self.access_keys_file),
             "tls_certificate_file": str(tls.certificate_file),

@@ -20,7 +20,8 @@ import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
-from deploy.service.channel import Cancel, Client, Reload, Sleep, Start, Status
+from deploy.service.activity import ClusterActivity
+from deploy.service.channel import Activity, Cancel, Client, Reload, Sleep, Start, Status
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
@@ -79,6 +80,7 @@ class Supervisor:
     def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
         self._settings = settings
         self._store = store
+        self.activity = ClusterActivity(settings)
         self._forks = forks
         self._loop = asyncio.get_running_loop()
         self._clusters: dict[str, _Cluster] = {}
@@ -150,6 +152,7 @@ class Supervisor:
         self._removed = {each for each in self._removed if self._store.get(each) is not None} | {identifier}
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier])
+        self.activity.forget(identifier)
 
     async def close(self) -> None:
         """Refuse the clients that are waiting, and drain and stop all clusters."""
@@ -268,6 +271,9 @@ class Supervisor:
     async def _follow(self, cluster: _Cluster, process: _Process) -> None:
         """Apply the messages of a process until it exits."""
         async for message in process.messages():
+            if isinstance(message, Activity):
+                await self.activity.record(cluster.identifier, message)
+                continue
             if isinstance(message, Status) and process.phase != "stopping":
                 process.sleep_at = message.sleep_at
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)

@@ -187,7 +187,7 @@ class ColumnValues(NamedTuple):
 
 
 class DatabaseActivity(NamedTuple):
-    """Activity counters for one database since this node started.
+    """Activity counters for one database since this node was created or last crashed.
 
     Attributes:
         committed, rolled_back: Transactions of this node's sessions, including read-only ones.

@@ -32,7 +32,7 @@ from prometheus_client.registry import Collector
 
 from frontend.http.auth import Login
 from frontend.http.browsers import BROWSERS, BrowserPolicy
-from frontend.http.connections import HttpConnection, HttpConnections
+from frontend.http.connections import HandedOver, HttpConnection, HttpConnections
 from frontend.http.errors import HttpError
 from frontend.http.lazy_listener import BACKLOG
 from frontend.http.web_console import front_page, is_browser
@@ -194,15 +194,15 @@ class HttpServer:
                 await asyncio.get_running_loop().create_server(self._admit, sock=each, backlog=BACKLOG)
             )
 
-    async def adopt(self, client: socket.socket) -> None:
+    async def adopt(self, client: socket.socket, handed_over: HandedOver | None = None) -> None:
         """Serve a connection that was accepted elsewhere. The server must have started."""
-        await asyncio.get_running_loop().connect_accepted_socket(self._admit, client)
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: self._admit(handed_over), client)
 
-    def _admit(self) -> asyncio.Protocol:
+    def _admit(self, handed_over: HandedOver | None = None) -> asyncio.Protocol:
         assert self._connections is not None
         assert self._runner is not None
         assert self._runner.server is not None  # created by setup()
-        return self._connections.admit(self._runner.server())
+        return self._connections.admit(self._runner.server(), handed_over)
 
     def connections(self) -> list[HttpConnection]:
         """Return the open connections that have sent something."""

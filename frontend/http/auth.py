@@ -22,6 +22,7 @@ from dataclasses import replace
 
 from aiohttp import web
 
+from frontend.access.audit import note
 from frontend.access.memberships import LoggedIn, has_privileges_of
 from frontend.errors import SqlError
 from frontend.http.browsers import BROWSERS
@@ -46,11 +47,23 @@ class Login:
     Args:
         view: The storage view, or None on a witness.
         others: Returns all current sessions, for enforcing connection limits.
+        is_tenant: The node is a cluster of `boreal serve`. Loopback clients may then be other tenants, and need to log
+            in like all others. Every login is audited.
+
+    Attributes:
+        count: The number of requests that have logged in so far.
     """
 
     def __init__(
-        self, admission: Authenticator, view: StorageView | None, others: Callable[[], Collection[LoggedIn]]
+        self,
+        admission: Authenticator,
+        view: StorageView | None,
+        others: Callable[[], Collection[LoggedIn]],
+        *,
+        is_tenant: bool = False,
     ) -> None:
+        self.count = 0
+        self._is_tenant = is_tenant
         self._admission = admission
         self._view = view
         self._others = others
@@ -70,9 +83,13 @@ class Login:
             database = self._view.catalogs.first.database.name
         try:
             startup = await self._identify(request, database)
-            return require_login(self._view.catalogs, startup, self._others()), startup
+            who = require_login(self._view.catalogs, startup, self._others())
         except SqlError as error:
             raise _refused(request, error) from error
+        self.count += 1
+        if self._is_tenant:
+            note("login", role=startup.user, database=database, address=_address(request), principal=startup.principal)
+        return who, startup
 
     async def require_monitor(self, request: web.Request) -> None:
         """Require that the client may read the node's status and metrics.
@@ -80,7 +97,7 @@ class Login:
         Raises:
             HttpError: A remote client failed authentication or lacks the monitoring privilege (42501).
         """
-        if parse_address(_address(request)).is_loopback:
+        if parse_address(_address(request)).is_loopback and not self._is_tenant:
             return
         if self._view is None:
             try:
@@ -104,7 +121,7 @@ class Login:
         """Authenticate the client."""
         if request.transport is None:
             raise HttpError("08006", "the client has disconnected")
-        name, password = _credentials(request)
+        name, password = basic_credentials(request)
         address = _address(request)
         certificate = request.transport.get_extra_info(CLIENT_CERTIFICATE)
         user = name or (certificate and common_name(certificate)) or USER
@@ -130,12 +147,12 @@ class Login:
 
 def _refused(request: web.Request, error: SqlError) -> HttpError:
     """Write a failed login to the audit log and return the error for the client."""
-    role = _credentials(request)[0] or None
+    role = basic_credentials(request)[0] or None
     note_refusal(error, role=role, address=_address(request), method="http")
     return HttpError(_LOGIN_SQLSTATES.get(error.sqlstate, error.sqlstate), error.message, error.hint)
 
 
-def _credentials(request: web.Request) -> tuple[str, str | None]:
+def basic_credentials(request: web.Request) -> tuple[str, str | None]:
     """Return (user name, password) from the Authorization header, or ("", None) if there is no header."""
     header = request.headers.get("Authorization")
     if header is None:

@@ -16,13 +16,14 @@ import logging
 import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import cast
+from typing import NamedTuple, cast
 
 from aiohttp import EMPTY_PAYLOAD, StreamReader, web
 
 from frontend.errors import SqlError
 from frontend.http.pacing import InputPacer
 from frontend.http.tls import TlsTransport
+from frontend.wire.handover import Client
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.keepalive import enable_keepalive
 from frontend.wire.partial_messages import LONG_BYTES, IncompleteMessages
@@ -43,6 +44,18 @@ OUTPUT_COPIES = 2
 """How often output is in memory until it is sent: as the handler wrote it, and as framed or encrypted."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+
+class HandedOver(NamedTuple):
+    """A client of `boreal serve`.
+
+    Attributes:
+        logging_in: The connections that a cluster waits for before it sleeps. This one counts among them until its
+            first request has authenticated or ended.
+    """
+
+    client: Client
+    logging_in: PendingConnections
 
 
 class HttpConnections:
@@ -67,9 +80,9 @@ class HttpConnections:
         application.middlewares.insert(0, self._track_request)
         application.on_response_prepare.append(self._track_response)
 
-    def admit(self, handler: web.RequestHandler) -> HttpConnection:
+    def admit(self, handler: web.RequestHandler, handed_over: HandedOver | None = None) -> HttpConnection:
         """Return the protocol for a new connection, wrapping the aiohttp `handler`."""
-        return HttpConnection(handler, self)
+        return HttpConnection(handler, self, handed_over)
 
     def mark_authenticated(
         self, request: web.Request, on_lost: Callable[[], object], handler_bytes: Callable[[], int] = int
@@ -99,6 +112,7 @@ class HttpConnections:
         connection.begin_request(request)
         try:
             response = await handler(request)
+            connection.has_result = connection.is_authenticated and response.status == 200
             if connection.is_authenticated and len(self.pending) >= self.pending.count_max // 2:
                 response.force_close()  # the client could lose its next request to an eviction
         except ConnectionError:
@@ -122,7 +136,11 @@ class HttpConnection(asyncio.Protocol):
 
     _transport: asyncio.Transport  # from `connection_made` on
 
-    def __init__(self, handler: web.RequestHandler, connections: HttpConnections) -> None:
+    def __init__(
+        self, handler: web.RequestHandler, connections: HttpConnections, handed_over: HandedOver | None
+    ) -> None:
+        self._handed_over = handed_over
+        self.has_result = False  # the last request has authenticated and succeeded
         self._connections = connections
         self._handler = handler
         self._channel: TlsChannel | None = None
@@ -147,10 +165,15 @@ class HttpConnection(asyncio.Protocol):
         """Check whether the connection is exempt from the limits on unauthenticated connections."""
         return self._on_lost is not None
 
+    @property
+    def is_sending_result(self) -> bool:
+        """Check whether part of an authenticated client's response is still in this process."""
+        return self.has_result and self._transport.get_write_buffer_size() > 0
+
     def begin_request(self, request: web.Request) -> None:
         """Reset the idle timeout, and accept the request's body."""
         self._connections.pending.advance(self._transport)
-        self._body, self._head_bytes = request.content, 0
+        self._body, self._head_bytes, self.has_result = request.content, 0, False
         self._awaits_handler = self._has_queued_request()
         self._regulate()
 
@@ -166,6 +189,7 @@ class HttpConnection(asyncio.Protocol):
         if self.is_authenticated and self._address is not None:
             self._connections.pending.enter(self._transport, self._address)
         self._on_lost, self.handler_bytes, self.fed_bytes = None, int, 0
+        self._end_login()
         self._connections.incomplete.leave(self)
 
     def set_paused(self, *, is_paused: bool) -> None:
@@ -183,6 +207,7 @@ class HttpConnection(asyncio.Protocol):
         self._connections.pending.leave(self._transport)
         self._connections.incomplete.leave(self)
         self._on_lost = on_lost
+        self._end_login()
         if not self._has_keepalive:
             self._has_keepalive = True
             enable_keepalive(self._transport)
@@ -192,15 +217,23 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the new connection as unauthenticated. Its first byte will show whether it uses TLS."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        if (peer := transport.get_extra_info("peername")) is None:  # The client has already reset the connection.
+        client = self._handed_over.client if self._handed_over else None
+        self.peer = (client.address, client.port) if client else transport.get_extra_info("peername")
+        if self.peer is None:  # The client has already reset the connection.
             self._transport.abort()
-        else:
-            self._address = peer[0]
-            self._connections.pending.enter(self._transport, self._address)
+            return
+        self._address = self.peer[0]
+        self._connections.pending.enter(self._transport, self._address)
+        if self._handed_over is not None:
+            self._handed_over.logging_in.enter(self._transport, self._address)
+            assert self._connections.tls is not None
+            self._channel = TlsChannel(self._connections.tls.context)
+            self._decrypt(self._handed_over.client.received)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the connection after either side has closed it."""
         self._connections.pending.leave(self._transport)
+        self._end_login()
         self._address = None
         self._input.clear()
         self._connections.incomplete.leave(self)
@@ -241,6 +274,10 @@ class HttpConnection(asyncio.Protocol):
             self._handler.resume_writing()
 
     # ── Internals ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _end_login(self) -> None:
+        if self._handed_over is not None:
+            self._handed_over.logging_in.leave(self._transport)
 
     def _serve(self, data: bytes) -> None:
         if not self._is_served:
@@ -322,9 +359,13 @@ class _PacedTransport:
 
     def __init__(self, below: asyncio.Transport, connection: HttpConnection) -> None:
         self._below = below
+        self._peer = connection.peer
         self.write, self.is_closing = below.write, below.is_closing  # hot path
         self.pause_reading = partial(connection.set_paused, is_paused=True)
         self.resume_reading = partial(connection.set_paused, is_paused=False)
+
+    def get_extra_info(self, name: str, default: object = None) -> object:
+        return self._peer if name == "peername" else self._below.get_extra_info(name, default)
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._below, name)

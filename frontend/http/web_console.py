@@ -46,7 +46,7 @@ class Site(msgspec.Struct, kw_only=True):
 
     Attributes:
         trusts: Whether this client can log in as `postgres` without a password.
-        region, endpoint: What IAM tokens must be signed for. Empty under the profile `postgres`.
+        region, endpoint: What IAM tokens must be signed for. Empty if logins do not use them.
         zone, pg_port: The DNS zone and the port of the clusters of `boreal serve`. Empty and 0 on a node.
     """
 

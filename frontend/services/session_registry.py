@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from frontend.errors import SqlError
@@ -71,16 +72,18 @@ class MemoryHolder(Protocol):
         """Close the connection."""
 
 
+@dataclass(slots=True)
 class DatabaseCounts:
     """Activity counters of one database on this node.
 
     Sessions increment them directly, with one addition per transaction or temporary file.
     """
 
-    __slots__ = ("committed", "rolled_back", "sessions", "temporary_bytes", "temporary_files")
-
-    def __init__(self) -> None:
-        self.committed = self.rolled_back = self.sessions = self.temporary_bytes = self.temporary_files = 0
+    committed: int = 0
+    rolled_back: int = 0
+    sessions: int = 0
+    temporary_bytes: int = 0
+    temporary_files: int = 0
 
 
 class SessionRegistry:

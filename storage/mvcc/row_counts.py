@@ -57,12 +57,20 @@ class RowWrites(NamedTuple):
     """The numbers of rows that committed transactions have inserted, updated and deleted, for the statistics views.
 
     They cover either one storage id (a table's data until it is truncated or rewritten) or a whole database. Unlike
-    `RowCount`, they are not stored, and start at zero whenever the process opens the storage view.
+    `RowCount`, they are not stored, and start at zero unless the process restores them from `SavedWrites`.
     """
 
     inserted: int = 0
     updated: int = 0
     deleted: int = 0
+
+
+class SavedWrites(NamedTuple):
+    """The state behind all `RowWrites` of a storage view. The fields are those of `RowCounts`."""
+
+    written: dict[bytes, int]
+    dropped: dict[int, int]
+    forgotten: dict[int, RowWrites]
 
 
 def _sum(parts: Sequence[RowWrites]) -> RowWrites:
@@ -86,7 +94,7 @@ class RowCounts:
         if not self._counts:
             self.set(0, 0)  # marker that distinguishes this storage view from an older one without counts
         self._unfinished: Counter[bytes] = Counter()  # for a large event whose last part has not arrived
-        self._written: Counter[bytes] = Counter()  # since process start, by storage id and write kind
+        self._written: Counter[bytes] = Counter()  # by storage id and write kind
         self._dropped: dict[int, int] = {}  # dropped storage id → database OID
         self._forgotten: dict[int, RowWrites] = {}  # by database OID: writes to garbage-collected storage ids
 
@@ -97,16 +105,26 @@ class RowCounts:
         return iter(self._counts)
 
     def writes(self, storage: int) -> RowWrites:
-        """Return the row writes to a storage id since the process started."""
+        """Return the row writes to a storage id."""
         written, prefix = self._written, _STORAGE.pack(storage)
         return RowWrites(*(sum(written[prefix + kind] for kind in kinds) for kinds in _WRITTEN_BYTES))
+
+    def saved_writes(self) -> SavedWrites:
+        """Return the row writes, for the next process."""
+        return SavedWrites(dict(self._written), self._dropped, self._forgotten)
+
+    def restore_writes(self, saved: SavedWrites) -> None:
+        """Continue from the row writes of the previous process."""
+        self._written |= Counter(saved.written)  # not the sum, because a rebuilt storage view has counted them again
+        self._dropped |= saved.dropped
+        self._forgotten |= saved.forgotten
 
     def dropped(self, storage: int, database: int) -> None:
         """Record that a table no longer uses `storage`. Its writes still count toward the database's total."""
         self._dropped[storage] = database
 
     def writes_in(self, database: int, storages: Iterable[int]) -> RowWrites:
-        """Return a database's row writes since the process started. `storages` are its current storage ids."""
+        """Return a database's row writes. `storages` are its current storage ids."""
         former = [storage for storage, owner in self._dropped.items() if owner == database]
         found = [self.writes(storage) for storage in (*storages, *former)]
         return _sum([*found, self._forgotten.get(database, RowWrites())])

@@ -14,7 +14,7 @@ from storage.encoding.versions import write_batch
 from storage.mvcc.catalog_history import AppliedEvents
 from storage.mvcc.garbage import GarbageCollector
 from storage.mvcc.logical_sizes import Sizes, VersionBytes, database_bytes
-from storage.mvcc.row_counts import RowCount, RowCounts, RowWrites
+from storage.mvcc.row_counts import RowCount, RowCounts, RowWrites, SavedWrites
 
 
 class TableSizes:
@@ -28,6 +28,7 @@ class TableSizes:
         self._garbage = garbage
         self._row_counts = row_counts
         self._sizes = sizes
+        self.restore_writes = row_counts.restore_writes
 
     def row_count(self, storage: int) -> RowCount:
         """Return the row and change counts of the table with this storage id as of the last event, without a scan."""
@@ -35,15 +36,20 @@ class TableSizes:
         return self._row_counts[storage]
 
     def row_writes(self, storage: int) -> RowWrites:
-        """Return the row writes to a storage id since this process opened the storage view."""
+        """Return the row writes to a storage id."""
         self._written_database()
         return self._row_counts.writes(storage)
 
     def row_writes_in(self, catalog: Catalog) -> RowWrites:
-        """Return a database's row writes since the storage view was opened, including those to dropped tables."""
+        """Return a database's row writes, including those to dropped tables."""
         self._written_database()
         storages = [item.storage for item in catalog.all_of(Table)]
         return self._row_counts.writes_in(catalog.database_oid, storages)
+
+    def saved_writes(self) -> SavedWrites:
+        """Return all row writes, which the next process passes to `restore_writes`."""
+        self._written_database()
+        return self._row_counts.saved_writes()
 
     def rows_at(self, storage: int, snapshot: int) -> int | None:
         """Return the exact number of rows at a snapshot, or None if counting them requires a scan."""

@@ -22,6 +22,7 @@ import certifi
 
 from deploy.client_environment import FILE_NAME, SECRET_VARIABLE
 from frontend.wire.auth.access_keys import AccessKeys
+from loadtest.service import sourced
 from tests.deploy.service.aws import QUICKLY, Service
 from tests.products.products import Product, run_program
 from tests.server import Server
@@ -63,8 +64,9 @@ def _serving(target: str, directory: Path) -> Iterator[tuple[Path, str]]:
 
 
 def _published(data: Path) -> dict[str, str]:
-    words = shlex.split((data / FILE_NAME).read_text())
-    return dict(word.split("=", 1) for word in words if word != "export" and not word.startswith("PG"))
+    variables = sourced(data / FILE_NAME)
+    is_service = "CLUSTER_ZONE" in variables
+    return {name: value for name, value in variables.items() if is_service or not name.startswith("PG")}
 
 
 def main(name: str, target: str) -> None:
@@ -77,12 +79,14 @@ def main(name: str, target: str) -> None:
         del os.environ[variable]
     with tempfile.TemporaryDirectory() as scratch, _serving(target, Path(scratch)) as (data, endpoint):
         hosts = Path(scratch, "hosts")
-        hosts.write_text(f"127.0.0.1 localhost {endpoint}\n")
+        hosts.write_text(f"127.0.0.1 localhost {'' if target == 'serve' else endpoint}\n")  # dsql.env must suffice
         subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
         [key] = AccessKeys(data / "access-keys.json").all()
         variables = {**_published(data), "CLUSTER_ENDPOINT": endpoint, "CALLER_ARN": key.principal, "TARGET": target}
 
-        public_cas = dict.fromkeys(["SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"], certifi.where())
+        public_cas = dict.fromkeys(
+            ["SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS", *variables.keys() & {"PGSSLROOTCERT"}], certifi.where()
+        )
         for wrong, error in (({SECRET_VARIABLE: key.secret[::-1]}, "access denied"), (public_cas, "certificate")):
             outcome = run_program(client, variables | wrong)
             assert not outcome.right, outcome.output

@@ -5,7 +5,7 @@ import { useAction } from "./hooks.js";
 import { callApi, inNewSession, isService, site } from "./server.js";
 import { html, useState } from "./vendor/preact.js";
 
-const usesIam = site.profile !== "postgres";
+const usesIam = site.region !== "";
 
 async function verify(account) {
   if (!isService) return inNewSession(account, () => null);

@@ -139,6 +139,12 @@ class IamVerifier(Protocol):
     def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
         """Check that a token lets the client log in. Raise AccessDenied if it does not."""
 
+    def is_password(self, text: str) -> bool:
+        """Check whether a client's secret is to be verified as a password."""
+
+    def password_refusal(self, caller: Caller) -> AccessDenied | None:
+        """Return the error for a client with a password, if the policy denies its login."""
+
 
 class AuthConfig(NamedTuple):
     """The contents of the authentication configuration files.
@@ -293,10 +299,19 @@ class Authenticator:
             SqlError: FATAL 28P01 if the secret is wrong; FATAL 53300 after too many failed attempts. For `iam`,
                 an AccessDenied.
         """
-        if rule.method == "iam":
+        if rule.method != "iam":
+            return await self._verify_throttled(rule, caller, origin, secret)
+        iam = self.access.iam
+        assert iam is not None
+        if not iam.is_password(secret):
             # Not throttled: a signature is cheap to check and cannot be guessed, and test suites send many bad ones.
-            assert self.access.iam is not None
-            return self.access.iam.verify(caller, secret, self.roles)
+            return iam.verify(caller, secret, self.roles)
+        if (refusal := iam.password_refusal(caller)) is not None:
+            raise refusal
+        password = await self._verify_throttled(rule, caller, origin, secret)
+        return Credential(lambda: password.is_revoked() or iam.password_refusal(caller) is not None)
+
+    async def _verify_throttled(self, rule: AccessRule, caller: Caller, origin: str, secret: str) -> Credential:
         user = caller.user
         await self._password_cache.wait_for_same_attempt(origin, user, secret)
         delay = self.throttle.begin_attempt(origin, user)

@@ -17,7 +17,7 @@ from pathlib import Path
 from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
 from frontend.wire.auth.admission import AccessDenied, Credential, Roles
 from frontend.wire.auth.hba import Caller
-from frontend.wire.auth.policies import InvalidPolicy, is_allowed, read_policy
+from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, read_policy
 from frontend.wire.auth.sigv4 import InvalidSignature, NotSigned, SignedToken, verify_token
 
 logger = logging.getLogger(__name__)
@@ -37,6 +37,7 @@ class IamLogin:
     Attributes:
         policy_file: The cluster policy, which is read for each check, or None if there is none.
         region, endpoint: The region and the host name that tokens must be signed for.
+        accepts_passwords: A role's password can take the place of a token.
     """
 
     keys: AccessKeys
@@ -44,6 +45,23 @@ class IamLogin:
     arn: str
     region: str
     endpoint: str
+    memberships: Memberships = NO_MEMBERSHIPS
+    accepts_passwords: bool = False
+
+    def is_password(self, text: str) -> bool:
+        """Check whether a client's secret is to be verified as a password."""
+        return self.accepts_passwords and "X-Amz-Signature=" not in text
+
+    def password_refusal(self, caller: Caller) -> AccessDenied | None:
+        """Return the error for a client with a password, if the policy denies its login to every principal."""
+        try:
+            policy = read_policy(self.policy_file) if self.policy_file else None
+        except InvalidPolicy as error:
+            return _misconfigured(error, None)
+        action, context = f"dsql:{action_for(caller.user)}", self.memberships.context(None, caller.address)
+        if any(not each.allows and each.applies(action, self.arn, context) for each in policy or ()):
+            return AccessDenied("the cluster's policy denies the login")
+        return None
 
     def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
         """Check that a token lets the client log in. Raise AccessDenied if it does not.
@@ -85,7 +103,9 @@ class IamLogin:
             hint = f"The token is for another host. This cluster's endpoint is {self.endpoint}"
         elif token.action != action_for(role):
             hint = f"Wrong user to action mapping. user: {role}, action: {token.action[:64]}"
-        elif key != token.key or not is_allowed(token.key, f"dsql:{token.action}", self.arn, caller.address, policy):
+        elif key != token.key or not is_allowed(
+            token.key, f"dsql:{token.action}", self.arn, caller.address, policy, self.memberships
+        ):
             hint = f"User: {principal} is not authorized to access this resource"
         if hint is not None:
             raise AccessDenied(hint, principal, hint=hint)

@@ -31,9 +31,20 @@ POLICY_BYTES_MAX = 20_480
 _PRINCIPAL_PATTERN = r"\*|\d{12}|arn:aws:iam::\d{12}:(root|(user|role)/[\w+=,.@/-]+)"
 _RESOURCE_PATTERN = r"\*|arn:[\w*?:/-]+"
 _RESOURCE_ADVICE = "; use * or the cluster's ARN, arn:aws:dsql:REGION:ACCOUNT:cluster/ID"
+_STRING_KEYS = ("aws:SourceVpc", "aws:PrincipalOrgID", "aws:PrincipalAccount", "aws:PrincipalArn")
+_OPERATORS = {
+    "IpAddress": (("aws:SourceIp",), ".+"),
+    "NotIpAddress": (("aws:SourceIp",), ".+"),
+    "StringEquals": (_STRING_KEYS, "[^$]+"),
+    "StringNotEquals": (_STRING_KEYS, "[^$]+"),
+    "Null": (_STRING_KEYS, "true|false"),
+}
+"""The condition keys of each operator, and the pattern of its values. `$` would start a policy variable."""
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Strings = str | list[str]
+Context = dict[str, str | None]
+"""The values of a request's condition keys, by their lower-case names. None means absent."""
 
 
 class InvalidPolicy(BorealError):
@@ -58,31 +69,81 @@ class _PolicyDocument(msgspec.Struct, forbid_unknown_fields=True, rename="pascal
     id: str = ""
 
 
+class Memberships(NamedTuple):
+    """The networks of VPCs and the accounts of organizations, each as (ID, member)."""
+
+    vpcs: tuple[tuple[str, Network], ...] = ()
+    organizations: tuple[tuple[str, str], ...] = ()
+
+    def context(self, key: AccessKey | None, address: str | None) -> Context:
+        """Return the condition keys of a request. `key` is None for a login with a password."""
+        account = key.account if key else None
+        vpcs = (name for name, network in self.vpcs if address and parse_address(address) in network)
+        return {
+            "aws:sourceip": address or None,
+            "aws:sourcevpc": next(vpcs, None),
+            "aws:principalorgid": next((name for name, member in self.organizations if member == account), None),
+            "aws:principalaccount": account,
+            "aws:principalarn": key.principal if key else None,
+        }
+
+
+NO_MEMBERSHIPS = Memberships()
+
+
+@lru_cache(1)
+def parse_memberships(source_vpcs: tuple[str, ...], organizations: tuple[str, ...]) -> Memberships:
+    """Parse the settings of these names. Raise ValueError if one is malformed."""
+    for each in source_vpcs:
+        _strings("source_vpcs", each, r"vpc-\w+=[^=]+", "; write vpc-ID=10.0.0.0/8")
+    for each in organizations:
+        _strings("organizations", each, r"o-\w+=\d{12}", "; write o-ID=ACCOUNT, with an account of 12 digits")
+    try:
+        vpcs = tuple((name, ipaddress.ip_network(text)) for name, text in (each.split("=") for each in source_vpcs))
+    except ValueError as error:
+        raise ValueError(f"source_vpcs: {error}") from None
+    return Memberships(vpcs, tuple(each.partition("=")[::2] for each in organizations))
+
+
+class Condition(NamedTuple):
+    """A test of one condition key, which is in lower case. For an address, `networks` are the parsed `values`."""
+
+    operator: str
+    key: str
+    values: list[str]
+    networks: list[Network]
+
+    def holds(self, context: Context) -> bool:
+        """Evaluate the condition. An absent key matches no value, so a negated operator is true for it."""
+        value = context[self.key]
+        if self.operator == "Null":
+            return ("true" if value is None else "false") in self.values
+        if self.networks:
+            is_inside = value is not None and any(parse_address(value) in network for network in self.networks)
+            return is_inside == (self.operator == "IpAddress")
+        return (value in self.values) == (self.operator == "StringEquals")
+
+
 class Statement(NamedTuple):
     """One statement of a policy.
 
     Attributes:
         principals: `*`, 12-digit accounts, and ARNs of users.
-        conditions: For each condition, whether the source address must be inside or outside the networks.
     """
 
     allows: bool
     principals: frozenset[str]
     actions: list[str]
     resources: list[str]
-    conditions: list[tuple[bool, list[Network]]]
+    conditions: list[Condition]
 
-    def applies(self, key: AccessKey, action: str, cluster_arn: str, source_address: str | None) -> bool:
+    def applies(self, action: str, cluster_arn: str, context: Context) -> bool:
         """Check whether the statement covers a request."""
-        address = parse_address(source_address) if source_address else None
         return (
-            not self.principals.isdisjoint(("*", key.account, key.principal))
+            not self.principals.isdisjoint(("*", context["aws:principalaccount"], context["aws:principalarn"]))
             and matches_action(action, self.actions)
             and any(fnmatchcase(cluster_arn, pattern) for pattern in self.resources)
-            and all(
-                inside == (address is not None and any(address in network for network in networks))
-                for inside, networks in self.conditions
-            )
+            and all(condition.holds(context) for condition in self.conditions)
         )
 
 
@@ -112,7 +173,12 @@ def read_policy(file: Path) -> Policy | None:
 
 
 def is_allowed(
-    key: AccessKey, action: str, cluster_arn: str, source_address: str | None, policy: Policy | None
+    key: AccessKey,
+    action: str,
+    cluster_arn: str,
+    source_address: str | None,
+    policy: Policy | None,
+    memberships: Memberships = NO_MEMBERSHIPS,
 ) -> bool:
     """Check whether a key may perform an action, such as `dsql:DbConnect`, on a cluster.
 
@@ -122,7 +188,8 @@ def is_allowed(
     Args:
         source_address: The caller's IP address, or None on a Unix socket, which is in no network.
     """
-    statements = [each for each in policy or () if each.applies(key, action, cluster_arn, source_address)]
+    context = memberships.context(key, source_address)
+    statements = [each for each in policy or () if each.applies(action, cluster_arn, context)]
     if not all(each.allows for each in statements):
         return False
     has_action = matches_action(action, key.actions)
@@ -140,12 +207,15 @@ def _statement(document: _StatementDocument) -> Statement:
     require_known_actions(actions, ValueError)
     conditions = []
     for operator, values in document.condition.items():
-        if operator not in ("IpAddress", "NotIpAddress") or [name.lower() for name in values] != ["aws:sourceip"]:
-            raise ValueError(
-                f"Condition {operator} on {', '.join(values)}: use IpAddress or NotIpAddress on aws:SourceIp"
-            )
-        networks = _strings("aws:SourceIp", next(iter(values.values())), ".+")
-        conditions.append((operator == "IpAddress", [ipaddress.ip_network(each, strict=False) for each in networks]))
+        if operator not in _OPERATORS or not values:
+            raise ValueError(f"Condition {operator} on {', '.join(values) or 'no key'}: use {', '.join(_OPERATORS)}")
+        keys, pattern = _OPERATORS[operator]
+        for key, value in values.items():
+            if key.lower() not in map(str.lower, keys):
+                raise ValueError(f"Condition {operator} on {key}: use it on {', '.join(keys)}")
+            texts = _strings(key, value, pattern)
+            networks = [ipaddress.ip_network(each, strict=False) for each in texts if operator.endswith("IpAddress")]
+            conditions.append(Condition(operator, key.lower(), texts, networks))
     return Statement(
         document.effect == "Allow",
         frozenset(account_of(name) if name.endswith(":root") else name for name in names),

@@ -181,8 +181,8 @@ def test_policy_versions_and_the_lockout_check(dsql: Dsql) -> None:
             dsql.delete_cluster_policy(**on, expectedPolicyVersion=second, clientToken="t")["policyVersion"] == second
         )
     assert dsql.put_cluster_policy(**on, policy=harmless)["policyVersion"] not in (first, second)
-    unsupported = policy("Deny", "*", "dsql:DbConnect", Condition={"Null": {"aws:SourceVpc": "true"}})
-    refused("ValidationException", "aws:SourceVpc", dsql.put_cluster_policy, **on, policy=unsupported)
+    unsupported = policy("Deny", "*", "dsql:DbConnect", Condition={"Null": {"aws:SourceVpce": "true"}})
+    refused("ValidationException", "aws:SourceVpce", dsql.put_cluster_policy, **on, policy=unsupported)
     refused("ValidationException", "bypassPolicyLockout", dsql.put_cluster_policy, **on, policy=lockout)
     refused("ValidationException", "bypassPolicyLockout", dsql.create_cluster, policy=lockout)
     dsql.put_cluster_policy(**on, policy=lockout, bypassPolicyLockoutSafetyCheck=True)
