@@ -626,6 +626,13 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
         if name != "all" and name not in optimizations.NAMES:
             known = ", ".join(optimizations.NAMES)
             raise ConfigError(f"{source}: optimizations_off: unknown optimization {name!r}; use all, or any of {known}")
+    if any(memberships := [getattr(converted, key, ()) for key in ("source_vpcs", "organizations")]):
+        from frontend.wire.auth.policies import parse_memberships  # few nodes have policies
+
+        try:
+            parse_memberships(*memberships)
+        except ValueError as error:
+            raise ConfigError(f"{source}: {error}") from None
     return {key: getattr(converted, key) for key in values}
 
 
@@ -669,13 +676,6 @@ def _check_together(config: Config) -> None:
         raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
     if access.authentication == "iam-or-password" and not (node.profile == "postgres" and access.tls_certificate_file):
         raise ConfigError("authentication iam-or-password requires the profile postgres and tls_certificate_file")
-    if access.source_vpcs or access.organizations:
-        from frontend.wire.auth.policies import parse_memberships  # few nodes have policies
-
-        try:
-            parse_memberships(access.source_vpcs, access.organizations)
-        except ValueError as error:
-            raise ConfigError(str(error)) from None
     for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
         if getattr(access, key) and not access.hba_file:
             raise ConfigError(f"{key} requires hba_file")

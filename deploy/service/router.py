@@ -120,7 +120,8 @@ class ClientConnection:
     async def relay(self, cluster: socket.socket) -> None:
         """Copy between the client's TLS session and a non-blocking socket until either side closes."""
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        self.socket.setsockopt(socket.IPPROTO_TCP, system.TCP_KEEPIDLE, DEFAULTS["tcp_keepalives_idle"])
+        if system.TCP_KEEPIDLE is not None:
+            self.socket.setsockopt(socket.IPPROTO_TCP, system.TCP_KEEPIDLE, DEFAULTS["tcp_keepalives_idle"])
         pumps = [self._loop.create_task(pump(cluster)) for pump in (self._to_cluster, self._to_client)]
         try:
             ended, _ = await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)

@@ -82,6 +82,8 @@ WRONG_VALUES = {
     "token_keys_file": 7,
     "access_keys_file": 7,
     "cluster_policy_file": 7,
+    "source_vpcs": ["vpc-1=office"],
+    "organizations": ["o-1=12"],
     "cluster_arn": "arn:aws:dsql:us-east-1:1:cluster/a",
     "endpoint": "host:5432",
     "endpoint_domain": "",
