@@ -22,7 +22,7 @@ from msgspec import Meta
 from msgspec.structs import asdict, astuple, fields
 
 from deploy.logs import LogFormat
-from journal.configuration import MEMBERS_MAX, Peer
+from journal.configuration import MEMBERS_MAX, Peer, split_host
 from journal.errors import BorealError
 from journal.proposals.transaction_ids import LEASED_NODES
 from storage import optimizations
@@ -675,7 +675,8 @@ def _check_together(config: Config) -> None:
     hosts = [(key, config.by_name()[key]) for key in ("pg_host", "http_host", "peer_host")]
     for key, host in hosts + [("members", member.host) for member in node.members]:
         try:
-            host.encode("idna")
+            for part in split_host(host):
+                part.encode("idna")
         except UnicodeError:
             raise ConfigError(f"{key}: {host!r} is neither an address nor a host name") from None
     if consensus.election_ms <= 3 * consensus.heartbeat_ms:
@@ -774,7 +775,7 @@ def _check_client(node: NodeSettings) -> None:
     if node.joining:
         raise ConfigError(f"joining: a {node.kind} is not a member; it starts on an empty directory without this")
     with contextlib.suppress(ValueError):  # a host name
-        if ipaddress.ip_address(node.peer_host).is_unspecified:
+        if ipaddress.ip_address(split_host(node.peer_host)[1]).is_unspecified:
             raise ConfigError(f"peer_host {node.peer_host}: use the address at which other nodes reach this one")
     if not node.peer_host and not all(is_loopback(member.host) for member in node.members):
         raise ConfigError(f"peer_host: set it to the address at which other nodes reach this {node.kind}")
@@ -793,6 +794,7 @@ def _check_peer_tls(node: NodeSettings) -> None:
 
 def is_loopback(host: str) -> bool:
     """Check whether `host` is a loopback address or `localhost`."""
+    _, host = split_host(host)
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -28,6 +28,12 @@ class Peer:
     """Whether the node has only the journal role (see `Member`)."""
 
 
+def split_host(host: str) -> tuple[str, str]:
+    """Return the (TLS server name, address) of a peer's host. Nodes that share a port have hosts `NAME@ADDRESS`."""
+    name, _, address = host.rpartition("@")
+    return name or address, address
+
+
 Added = tuple[int, int]
 """The (term, index) of the Raft entry that added a member. See `Member.added`."""
 FOUNDER: Added = (0, 0)

@@ -66,9 +66,9 @@ class Client(JournalPart):
         host, port = node.peer_address
         with naming("peer_port", port):
             listening = await self.endpoint.listen(host, port)
-        self.address = Peer(
-            node.name, host, listening.sockets[0].getsockname()[1] if isinstance(listening, PeerListener) else port
-        )
+        if not port and isinstance(listening, PeerListener):
+            port = listening.sockets[0].getsockname()[1]
+        self.address = Peer(node.name, host, port)
         client = self.client = JournalClient(self.endpoint, node.peers, predicts=node.runs_sql)
         self.lifetime = client.lifetime
         try:

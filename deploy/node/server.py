@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import math
 import os
 import socket
 import ssl
@@ -74,7 +75,8 @@ from frontend.access.memberships import LoggedIn
 from frontend.http import lazy_listener
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.tls import ServerTls
-from journal.environment import Environment, FixedClockError
+from journal.configuration import split_host
+from journal.environment import Environment, FixedClockError, Network
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica
@@ -99,6 +101,7 @@ class Node:
         hosted_as: For a cluster of `boreal serve` or a forked gateway, a number from 1 that distinguishes it from its
             siblings. Such a node opens no port for clients: its parent passes them (`Listener.adopt`, `adopt_http`).
             Its admin API is a Unix socket in `pg_socket_directory`.
+        network: Replaces the host's network if `environment` is None.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -110,13 +113,20 @@ class Node:
 
     journal: JournalPart
 
-    def __init__(self, config: Config, environment: Environment | None = None, *, hosted_as: int = 0) -> None:
+    def __init__(
+        self,
+        config: Config,
+        environment: Environment | None = None,
+        *,
+        hosted_as: int = 0,
+        network: Network | None = None,
+    ) -> None:
         self.config = config = msgspec.structs.replace(config, limits=with_memory_shares(config.limits))
         self._faults = (
             Faults(Path(config.consensus.faults_file), config.node.peers) if config.consensus.faults_file else None
         )
         self._context = NodeContext(
-            config, environment or _environment(config.consensus, self._faults), self._fail, hosted_as
+            config, environment or _environment(config.consensus, self._faults, network), self._fail, hosted_as
         )
         self.stopped = asyncio.Event()
         self.fatal: BaseException | None = None
@@ -251,21 +261,29 @@ class Node:
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
 
-    async def stop(self) -> None:
+    async def stop(self, *, has_quorum: bool = True) -> None:
         """Drain and stop the node.
 
         Leadership moves to another member, open transactions get `drain_seconds` to finish, no new ones start, and
         finally all state is made durable.
+
+        Args:
+            has_quorum: False if the other members stop too. The node then transfers and commits nothing.
         """
         self._draining = True
         self.disk.measure()  # stopping may need the space of the ballast file
         if self.services is not None:
             self.services.sessions.draining = True
-        await self.journal.hand_over()
+        if has_quorum:
+            await self.journal.hand_over()
+        elif self.member is not None:
+            self.replica.transfers_at_stop = False
         if self.http is not None:
             await self.http.drain()
         if self.sql is not None:
             await self.sql.drain()
+            if has_quorum:
+                await self.sql.commit_local_state()
         await self._closing.aclose()
         self.stopped.set()
 
@@ -379,8 +397,7 @@ class Node:
 
     def work_due_seconds(self, idle_since: float = 0.0) -> float:
         """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
-        assert self.sql is not None
-        return self.sql.work_due_seconds(idle_since)
+        return self.sql.work_due_seconds(idle_since) if self.sql is not None else math.inf
 
     async def check_ready(self) -> bool:
         """Return `is_ready`, for the HTTP server."""
@@ -513,13 +530,16 @@ async def _check_ports(config: Config) -> None:
         addresses["peer_port"] = config.node.peer_address
     for setting, (host, port) in addresses.items():
         with naming(setting, port):
-            server = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
+            server = await asyncio.get_running_loop().create_server(
+                asyncio.Protocol, split_host(host)[1], port, start_serving=False
+            )
         server.close()
 
 
-def _environment(consensus: ConsensusSettings, faults: Faults | None) -> Environment:
+def _environment(consensus: ConsensusSettings, faults: Faults | None, network: Network | None) -> Environment:
     """Build the host's environment, with the configured clock error bound and any injected faults."""
     environment = real_environment(FixedClockError(consensus.clock_error_us) if consensus.clock_error_us >= 0 else None)
+    environment = dataclasses.replace(environment, network=network or environment.network)
     if faults is None:
         return environment
     return dataclasses.replace(

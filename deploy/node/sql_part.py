@@ -425,12 +425,16 @@ class SqlPart(ABC):
             status.cluster.read_path = services.backend.reads.path
 
     async def drain(self) -> None:
-        """Give open transactions `drain_seconds` to finish, then save and return what the gateway holds."""
+        """Give open transactions `drain_seconds` to finish, then save the statistics."""
         services = self.services
         if self.listener is not None:
             await self.listener.drain(self.config.lifecycle.drain_seconds)
         await self._usage_saver.save()
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
+
+    async def commit_local_state(self) -> None:
+        """Commit this node's usage and return its unused sequence values. No statement may be running at the call."""
+        services = self.services
         returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
         services.usage.publish(published.set)
         services.sequences.release_unused(returned.set)

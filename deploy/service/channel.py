@@ -1,7 +1,7 @@
 """The messages between the service and its processes (`frontend.offload.channel`).
 
     service ──Start──▶ fork server
-    service ──Client, Cancel, Reload, Sleep, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
+    service ──Client, PeerSocket, Wake, Sleep, …, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
     gateway host ──Accepted, Reload, end of file──▶ gateway ──Forked, Load, Report, Stopping, Stopped──▶ gateway host
 
 End of file asks a cluster to stop, and tells the service that the process has exited.
@@ -9,7 +9,8 @@ End of file asks a cluster to stop, and tells the service that the process has e
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import math
+from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
@@ -20,13 +21,22 @@ if TYPE_CHECKING:
 
     from deploy.monitoring.status import NodeStatus
 
+Demand = Literal["active", "ending", "none"]
+
 
 class Start(msgspec.Struct, frozen=True):
-    """Fork the process of a cluster or a gateway. The attached socket is its end of a new channel."""
+    """Fork the process of a cluster or a gateway. The attached socket is its end of a new channel.
+
+    Attributes:
+        has_demand: False if the node starts only because others hold it.
+        due_at: When the node's previous process expected work, on the monotonic clock.
+    """
 
     config: Config
     number: int
     idle_seconds: float
+    has_demand: bool = True
+    due_at: float = math.inf
 
 
 class Client(msgspec.Struct, frozen=True):
@@ -43,6 +53,14 @@ class RelayedClient(msgspec.Struct, frozen=True):
     port: int
 
 
+class PeerSocket(msgspec.Struct, frozen=True):
+    """Serve the attached socket of another node, from which nothing has been read. The node may still be starting."""
+
+
+class Wake(msgspec.Struct, frozen=True):
+    """A caller needs the node, which must take up demand if it has none."""
+
+
 class Cancel(msgspec.Struct, frozen=True):
     """A client's CancelRequest."""
 
@@ -55,7 +73,10 @@ class Reload(msgspec.Struct, frozen=True):
 
 
 class Sleep(msgspec.Struct, frozen=True):
-    """Stop, unless `Status.sleep_at` has changed from this value. The service sends no client until it knows which."""
+    """Stop, unless `Status.sleep_at` has changed from this value. The service sends no client until it knows which.
+
+    A node with peers that has demand refuses, and starts to end its demand.
+    """
 
     sleep_at: float
 
@@ -73,11 +94,13 @@ class Status(msgspec.Struct, frozen=True):
         sleep_at: When the cluster's idle time ends, on the monotonic clock. None while it has a session or work to do.
         private_bytes: The memory that the process and its forked workers do not share with other clusters.
         is_refusal: This is the answer to `Sleep`: the cluster stays awake.
+        demand: Whether the node needs its peers. While that is ending, it makes its last commits.
     """
 
     sleep_at: float | None
     private_bytes: int
     is_refusal: bool = False
+    demand: Demand = "active"
 
 
 class Stopping(msgspec.Struct, frozen=True):
@@ -124,6 +147,6 @@ class Report(msgspec.Struct, frozen=True):
 
 
 Message = (
-    Start | Client | RelayedClient | Cancel | Reload | Sleep | Accepted
+    Start | Client | RelayedClient | PeerSocket | Wake | Cancel | Reload | Sleep | Accepted
     | Forked | Status | Load | Report | Stopping | Stopped
 )  # fmt: skip

@@ -4,6 +4,9 @@ A cluster is idle while it has no session and no job or webhook needs it soon. O
 unauthenticated connections cannot keep it awake. It goes to sleep when the service asks (`Sleep`). By then it has
 received every client that the service will send, so it only has to wait for those that are still logging in, for at
 most `authentication_seconds`. If one of them succeeds, the cluster stays awake.
+
+A node with peers is asked twice. The first `Sleep` ends its demand: while its peers are still held, it commits what it
+would commit at a stop, and lets them catch up. The second comes when no other node holds it, and needs no quorum.
 """
 
 from __future__ import annotations
@@ -24,8 +27,22 @@ from deploy.data_directory import lock, wait_until_free
 from deploy.keys.fscrypt import remove_key
 from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
-from deploy.service.channel import Cancel, Client, RelayedClient, Reload, Sleep, Start, Status, Stopped, Stopping
-from deploy.service.wake_file import write_wake_time
+from deploy.service.channel import (
+    Cancel,
+    Client,
+    Demand,
+    PeerSocket,
+    RelayedClient,
+    Reload,
+    Sleep,
+    Start,
+    Status,
+    Stopped,
+    Stopping,
+    Wake,
+)
+from deploy.service.peers import HostedNetwork, wait_for_members
+from deploy.service.wake_file import write_lag, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
 from journal.errors import BorealError
@@ -66,12 +83,14 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
         os.chdir(data)
         config = start.config.replace(pg_socket_directory=f"/proc/{os.getpid()}/cwd")
-        node = Node(config, hosted_as=start.number)
+        network = HostedNetwork()
+        node = Node(config, hosted_as=start.number, network=network)
+        process = _ClusterProcess(node, channel, start, network)  # the node needs its peers to start
         await node.start()
         tune_garbage_collection()
-        due_seconds = await _ClusterProcess(node, channel, start.idle_seconds).serve()
+        due_seconds = await process.serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
-        await node.stop()
+        await node.stop(has_quorum=process.must_stop or not config.node.members)
         with lock(data):
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
@@ -88,23 +107,31 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
 
 
 class _ClusterProcess:
-    """Connects a started node to the service."""
+    """Connects a node to the service."""
 
-    def __init__(self, node: Node, channel: Channel, idle_seconds: float) -> None:
-        assert node.listener is not None
+    def __init__(self, node: Node, channel: Channel, start: Start, network: HostedNetwork) -> None:
         self._node = node
-        self._listener: Listener = node.listener
         self._channel = channel
-        self._idle_seconds = idle_seconds
-        self._linger_seconds = min(idle_seconds, LINGER_SECONDS)
-        self._idle_until = time.monotonic() + self._linger_seconds
+        self._network = network
+        self._has_peers = bool(node.config.node.members)
+        self._idle_seconds = start.idle_seconds
+        self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
+        self._idle_until = 0.0
+        self._due_at = start.due_at
+        self._demand: Demand = "active" if start.has_demand else "none"
+        self._ending: asyncio.Task[None] | None = None
         self._admitted_count = self._own_bytes = 0
         self._login_at = time.monotonic()
         self._asked: Sleep | None = None
-        self._must_stop = False
+        self.must_stop = self._must_reload = False
         self._changed = asyncio.Event()
         self._receiving = asyncio.create_task(self._receive())
         self._receiving.add_done_callback(lambda _: self._stop())
+
+    @property
+    def _listener(self) -> Listener:
+        assert self._node.listener is not None
+        return self._node.listener
 
     async def serve(self) -> float:
         """Serve until it is time to stop, and return the seconds after which the cluster must run again.
@@ -112,20 +139,31 @@ class _ClusterProcess:
         Raises:
             BorealError: The node has failed.
         """
-        node, listener, loop = self._node, self._listener, asyncio.get_running_loop()
+        node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
+        self._login_at = time.monotonic()
+        self._idle_until = self._login_at + self._linger_seconds
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         loop.add_signal_handler(signal.SIGHUP, node.reload)
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
         shortest, longest = POLL_SECONDS
-        while not self._must_stop and node.fatal is None:
+        while not self.must_stop and node.fatal is None:
+            if self._must_reload:
+                self._must_reload = False
+                node.reload()
             sleep_at = self._sleep_at()
+            if self._ending is not None and self._ending.done():
+                self._ending.result()
+                self._demand, self._ending = "none", None
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
-            if self._asked is not None and not is_refusal and not listener.pending_connections:
-                break
+            if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
+                if not self._has_peers or self._demand == "none":
+                    break
+                self._demand, is_refusal = "ending", True
+                self._ending = self._ending or asyncio.create_task(self._end_demand())
             if time.monotonic() >= heartbeat_at:
                 private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
-            status = Status(sleep_at, private_bytes, is_refusal)
+            status = Status(sleep_at, private_bytes, is_refusal, self._demand)
             if (status != sent or is_refusal) and self._channel.offer(status):
                 sent = status
                 if is_refusal:
@@ -139,28 +177,56 @@ class _ClusterProcess:
             raise node.fatal
         if self._receiving.done():
             self._receiving.result()  # raises the error that ended the task, if there was one
-        # A transaction that commits during the drain may leave work behind.
-        return 0.0 if listener.connections else node.work_due_seconds()
+        # A transaction that commits during the drain may leave work behind, and members may lack the last commits.
+        if (listener and listener.connections) or (self._has_peers and self._demand != "none"):
+            return 0.0
+        return self._due_seconds()
+
+    def _take_demand(self) -> None:
+        if self._demand != "active":
+            if self._ending is not None:
+                self._ending.cancel()
+            self._demand, self._ending = "active", None
+            self._idle_until = time.monotonic() + self._linger_seconds
+            self._changed.set()
+
+    async def _end_demand(self) -> None:
+        node = self._node
+        if node.sql is not None:
+            await node.sql.commit_local_state()
+        is_replicated = await wait_for_members(node.journal)
+        write_lag(Path(node.config.node.data_directory).parent, has_lagging_peers=not is_replicated)
+        self._changed.set()
+
+    def _due_seconds(self) -> float:
+        """Return the time until work is due. A node whose peers have left remembers what it knew before."""
+        node, now = self._node, time.monotonic()
+        is_led = node.journal.leader_name not in (None, node.journal.name)
+        if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
+            self._due_at = now + node.work_due_seconds()
+        return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:
-        self._must_stop = True
+        self.must_stop = True
         self._changed.set()
 
     def _memory_bytes(self) -> int:
         """Return the private memory of this process and its forked workers."""
-        assert self._node.services is not None
-        workers = self._node.services.workers.running
+        workers = self._node.services.workers.running if self._node.services is not None else ()
         # Pages that are shared with a worker are private to neither process, so the earlier figure remains valid.
         self._own_bytes = max(private_bytes(os.getpid()), self._own_bytes if workers else 0)
         return self._own_bytes + sum(private_bytes(worker.process.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
-        listener = self._listener
-        if has_logins := listener.admitted_count != self._admitted_count:
-            self._admitted_count, self._login_at = listener.admitted_count, time.monotonic()
-        if listener.connections or has_logins:
+        listener = self._node.listener
+        admitted_count, has_sessions = (listener.admitted_count, bool(listener.connections)) if listener else (0, False)
+        if has_logins := admitted_count != self._admitted_count:
+            self._admitted_count, self._login_at = admitted_count, time.monotonic()
+        if has_sessions or has_logins:
+            self._take_demand()
             self._idle_until = time.monotonic() + self._idle_seconds
-        if listener.connections or self._node.work_due_seconds() <= self._linger_seconds:
+        if has_sessions or self._due_seconds() <= self._linger_seconds:
+            self._take_demand()
             return None
         return self._idle_until
 
@@ -175,25 +241,32 @@ class _ClusterProcess:
             await asyncio.sleep(POLL_SECONDS[0])
 
     async def _receive(self) -> None:
-        listener = self._listener
         while True:
             message, client = await self._channel.receive()
             match message:
                 case None:
                     return
+                case PeerSocket() if client is not None:
+                    self._network.adopt(client)
+                case Wake():
+                    self._take_demand()
+                case _ if client is not None and self._node.listener is None:
+                    logger.error("a client was passed to a node that runs no SQL")
+                    client.close()
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
                     await self._wait_for_login_slot()
                     try:
-                        await listener.adopt(client, message.hello, is_direct=message.is_direct)
+                        await self._listener.adopt(client, message.hello, is_direct=message.is_direct)
                     except OSError as error:
                         logger.info("a client left before it could be served: %s", error)
                         client.close()
                 case RelayedClient() if client is not None:
-                    await listener.adopt_relayed(client, (message.address, message.port))
-                case Cancel():
-                    listener.registry.cancel(message.process_id, message.secret)
+                    await self._listener.adopt_relayed(client, (message.address, message.port))
+                case Cancel() if self._node.listener is not None:
+                    self._listener.registry.cancel(message.process_id, message.secret)
                 case Reload():
-                    self._node.reload()
+                    self._must_reload = True  # the node may still be starting
+                    self._changed.set()
                 case Sleep():
                     self._asked = message
                     self._changed.set()

@@ -6,6 +6,9 @@
 Clients are handed over only in the phase `serving`. In other phases they wait here, so a client that races a cluster's
 falling asleep is served by the next process. Every decision is made in `_schedule`, which runs after each change and
 sets one timer. With all clusters asleep and no work due, nothing runs.
+
+A node of a replicated cluster has *demand* while it has a caller, a session, idle time or due work. The fleet then
+*holds* the cluster's nodes on all hosts. A hold keeps a node running but gives it no demand, so holds form no cycle.
 """
 
 from __future__ import annotations
@@ -17,16 +20,17 @@ import math
 import os
 import socket
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
 
-from deploy.service.channel import Cancel, Client, RelayedClient, Reload, Sleep, Start, Status
-from deploy.service.clusters import ClusterStore
+from deploy.service.channel import Cancel, Client, Demand, PeerSocket, RelayedClient, Reload, Sleep, Start, Status, Wake
+from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
-from deploy.service.wake_file import read_wake_time
+from deploy.service.wake_file import LAG_NAME, read_wake_time
 from frontend.errors import SqlError
 from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
+from journal.proposals.transaction_ids import LEASED_NODES
 
 logger = logging.getLogger(__name__)
 
@@ -38,6 +42,10 @@ PAUSE_SECONDS = (0.1, 30.0)
 """The (first, longest) pause before a cluster that has failed is started again. Each failure doubles it."""
 FAILURES_HIDDEN = 2
 """Clients wait through the pauses after this many failures in a row. During later pauses they get an error."""
+HELD_MEMORY_FACTOR = 1.5
+"""Held nodes are started until all processes together use this multiple of `awake_bytes_max`."""
+PEER_SECONDS_MAX = 1.0
+"""How long a peer's connection waits for a process. It may arrive before the hold that starts one."""
 _FULL_RETRY_SECONDS = 0.02
 
 
@@ -45,6 +53,13 @@ _FULL_RETRY_SECONDS = 0.02
 class _Process(Child):
     sleep_at: float | None = None
     private_bytes: int = STARTING_BYTES
+    demand: Demand = "active"
+    is_held: bool = False
+    key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
+
+    def wake(self) -> None:
+        if self.demand != "active" and self.channel.offer(Wake()):
+            self.demand, self.sleep_at = "active", None
 
 
 @dataclass(eq=False)
@@ -52,7 +67,7 @@ class _Cluster:
     """A cluster that has a process or will need one. Times are on the monotonic clock.
 
     Attributes:
-        holds: The number of callers that are inside `Supervisor.awake` or waiting in it.
+        caller_count: The number of callers that are inside `Supervisor.awake` or waiting in it.
         handing_over: Held by the one client that polls a full channel. Thousands would use all CPU time.
         due_at: When the cluster must run even if it has no client.
         not_before: The end of the pause after a failure.
@@ -60,12 +75,18 @@ class _Cluster:
 
     identifier: str
     process: _Process | None = None
-    holds: int = 0
+    caller_count: int = 0
     waiters: set[asyncio.Future[SqlError | None]] = field(default_factory=set)
     handing_over: asyncio.Lock = field(default_factory=asyncio.Lock)
     due_at: float = math.inf
     not_before: float = 0.0
     failures: int = 0
+
+    @property
+    def has_demand(self) -> bool:
+        if self.process is None:  # a caller that still waits for room has none
+            return self.caller_count > len(self.waiters)
+        return self.process.demand != "none" or self.caller_count > 0
 
     def answer(self, error: SqlError | None) -> None:
         for waiter in self.waiters:
@@ -74,7 +95,12 @@ class _Cluster:
 
 
 class Supervisor:
-    """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind."""
+    """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind.
+
+    Attributes:
+        demanded: The identifiers of the local nodes that have demand.
+        on_demand: Called after `demanded` has changed.
+    """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
         self._settings = settings
@@ -83,7 +109,11 @@ class Supervisor:
         self._loop = asyncio.get_running_loop()
         self._clusters: dict[str, _Cluster] = {}
         self._processes: dict[int, _Process] = {}  # by number
-        self._removed: set[str] = set()
+        self.demanded: frozenset[str] = frozenset()
+        self.on_demand: Callable[[], None] = lambda: None
+        self._held: frozenset[str] = frozenset()
+        self._removed: dict[str, Cluster] = {}
+        self._scheduled = asyncio.Event()
         self._is_closed = False
         self._last_number = 0
         self._next_start_at = 0.0
@@ -100,10 +130,40 @@ class Supervisor:
         """Check whether the cluster has a process."""
         return identifier in self._clusters and self._clusters[identifier].process is not None
 
+    def has_lagging_peers(self, identifier: str) -> bool:
+        """Check whether a member may have lacked commits when this node's demand last ended."""
+        return (self._store.directory(identifier) / LAG_NAME).exists()
+
+    def hold(self, identifiers: frozenset[str]) -> None:
+        """Replace the set of nodes that must run for the sake of others. Ignore those that may not run now."""
+        self._held = frozenset(each for each in identifiers if self._refusal(each) is None)
+        for identifier in self._held - self._clusters.keys():
+            self._clusters[identifier] = _Cluster(identifier)
+        self._changed()
+
+    async def hand_over_peer(self, identifier: str, peer: socket.socket) -> None:
+        """Pass another node's unread socket to a node, if that runs within `PEER_SECONDS_MAX`. This wakes nothing.
+
+        The caller closes its own copy of the socket.
+        """
+        with contextlib.suppress(TimeoutError):  # the peer connects again
+            async with asyncio.timeout(PEER_SECONDS_MAX):
+                while self._refusal(identifier) is None:
+                    process = self._clusters[identifier].process if identifier in self._clusters else None
+                    if (
+                        process
+                        and process.phase in ("starting", "serving")
+                        and process.channel.offer(PeerSocket(), peer)
+                    ):
+                        return
+                    await self._scheduled.wait()
+
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
         process = self._clusters[identifier].process if identifier in self._clusters else None
-        return process is not None and process.phase == "serving" and process.channel.offer(message, client)
+        if process is None or process.phase != "serving" or process.demand != "active":
+            return False
+        return process.channel.offer(message, client)
 
     @contextlib.asynccontextmanager
     async def awake(self, identifier: str) -> AsyncIterator[None]:
@@ -116,12 +176,13 @@ class Supervisor:
         if (refusal := self._refusal(identifier)) is not None:
             raise refusal
         cluster = self._clusters.setdefault(identifier, _Cluster(identifier))
-        cluster.holds += 1
+        cluster.caller_count += 1
         try:
-            await self._wait_until_ready(cluster, time.monotonic() + self._settings.wake_seconds_max)
+            (await self._wait_until_ready(cluster, time.monotonic() + self._settings.wake_seconds_max)).wake()
+            self._changed()
             yield
         finally:
-            cluster.holds -= 1
+            cluster.caller_count -= 1
             self._changed()
 
     async def hand_over(self, identifier: str, client: socket.socket, message: Client | RelayedClient) -> None:
@@ -136,9 +197,10 @@ class Supervisor:
                     await asyncio.sleep(_FULL_RETRY_SECONDS)
 
     def cancel(self, process_id: int, secret: int) -> None:
-        """Pass a CancelRequest to the cluster that issued its key, if that is awake."""
-        if (process := self._processes.get(process_id >> NODE_SHIFT)) is not None:
-            process.channel.offer(Cancel(process_id, secret))
+        """Pass a CancelRequest to the nodes that may have issued its key. Members of different clusters share IDs."""
+        for process in self._processes.values():
+            if process_id >> NODE_SHIFT in process.key_numbers:
+                process.channel.offer(Cancel(process_id, secret))
 
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""
@@ -146,8 +208,10 @@ class Supervisor:
             process.channel.offer(Reload())
 
     async def remove(self, identifier: str) -> None:
-        """Stop the cluster's process and never wake it again. Return when its files are no longer in use."""
-        self._removed = {each for each in self._removed if self._store.get(each) is not None} | {identifier}
+        """Stop the node until another record of it is saved. Return when its files are no longer in use."""
+        if (record := self._store.get(identifier)) is not None:
+            self._removed[identifier] = record
+        self._held -= {identifier}
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier])
 
@@ -163,7 +227,7 @@ class Supervisor:
         record = self._store.get(identifier)
         if self._is_closed:
             return _cannot_connect("the service is shutting down", "Try again later.")
-        if record is None or identifier in self._removed:
+        if record is None or record is self._removed.get(identifier):
             hint = f"The host name must be the endpoint of a cluster: {self._settings.endpoint('ID')}."
             return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
         if record.status != "ACTIVE":
@@ -201,49 +265,77 @@ class Supervisor:
         self._timer, now = None, time.monotonic()
         times = [math.inf]
         wanted: list[_Cluster] = []
-        idle: list[_Process] = []
+        self._removed = {name: record for name, record in self._removed.items() if self._store.get(name) is record}
         for cluster in list(self._clusters.values()):
+            is_held = cluster.identifier in self._held
+            is_needed = is_held or bool(cluster.waiters)
             if (process := cluster.process) is not None:
+                process.is_held = is_held
                 if process.kill_if_hung(now):
                     facts = {"cluster": cluster.identifier}
                     logger.error("cluster %s: killing a process that hangs", cluster.identifier, extra={"facts": facts})
                     if not process.pid:
                         self._forks.close()  # it is the fork server that hangs
                 times.append(process.kill_at)
-                if process.phase == "serving" and process.sleep_at is not None and not cluster.holds:
-                    idle.append(process)
-            elif (refusal := self._refusal(cluster.identifier)) or not (cluster.waiters or cluster.due_at < math.inf):
+                if cluster.caller_count:
+                    process.wake()
+            elif (refusal := self._refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
                 cluster.answer(refusal)
-                if not cluster.holds:
+                if not cluster.caller_count:
                     del self._clusters[cluster.identifier]
-            elif now >= (start_at := max(cluster.not_before, 0.0 if cluster.waiters else cluster.due_at)):
+            elif now >= (start_at := max(cluster.not_before, 0.0 if is_needed else cluster.due_at)):
                 wanted.append(cluster)
             else:
                 times.append(start_at)
                 if cluster.failures > FAILURES_HIDDEN:
                     cluster.answer(_cannot_connect("the cluster has failed", "The service's log has the reason."))
-        if wanted and now >= self._next_start_at and not self._shortage(1):
-            first = next((each for each in wanted if each.waiters), wanted[0])  # clients go before background work
+        if wanted and now >= self._next_start_at and (first := self._next_to_start(wanted)) is not None:
             wanted.remove(first)
             self._start(first)
         if wanted and now < self._next_start_at:
             times.append(self._next_start_at)
-        for process in sorted(idle, key=lambda each: each.sleep_at or 0.0):
-            assert process.sleep_at is not None
-            # Processes that are retiring will make room, so they do not count.
-            if now < process.sleep_at and not self._shortage(len(wanted), "starting", "serving"):
-                times.append(process.sleep_at)
-                break
-            if process.channel.offer(Sleep(process.sleep_at)):
-                process.phase = "retiring"
+        times.append(self._retire(sum(each.identifier not in self._held for each in wanted), now))
         if self._timer is None and min(times) < math.inf:
             self._timer = self._loop.call_later(min(times) - now, self._schedule)
+        self._scheduled.set()
+        self._scheduled.clear()
+        if (demanded := frozenset(name for name, each in self._clusters.items() if each.has_demand)) != self.demanded:
+            self.demanded = demanded
+            self.on_demand()
 
-    def _shortage(self, new_count: int, *phases: str) -> bool:
-        """Check whether `new_count` more processes exceed a limit, counting only those in `phases` if any are given."""
-        sizes = [each.private_bytes for each in self._processes.values() if not phases or each.phase in phases]
-        sizes += [STARTING_BYTES] * new_count
-        return len(sizes) > self._settings.awake_max or sum(sizes) > self._bytes_max
+    def _next_to_start(self, wanted: list[_Cluster]) -> _Cluster | None:
+        """Choose a cluster for which there is room. Holds go first, then clients, then background work."""
+        processes = list(self._processes.values())
+        used_bytes = sum(each.private_bytes for each in processes)
+        if len(processes) >= NODE_MAX or used_bytes >= HELD_MEMORY_FACTOR * self._bytes_max:
+            return None
+        first = min(wanted, key=lambda each: (each.identifier not in self._held, not each.waiters))
+        return first if first.identifier in self._held or not self._shortage(1, processes) else None
+
+    def _retire(self, new_count: int, now: float) -> float:
+        """Send `Sleep` where idle time is over or `new_count` processes need room. Return when to do so again."""
+        uncalled = [each.process for each in self._clusters.values() if each.process and not each.caller_count]
+        idle = [each for each in uncalled if each.phase == "serving" and each.sleep_at is not None]
+        for process in sorted(idle, key=lambda each: (each.demand == "active", each.sleep_at)):
+            assert process.sleep_at is not None
+            if process.demand == "ending" or (process.demand == "none" and process.is_held):
+                continue
+            if process.demand == "active" and now < process.sleep_at and not self._shortage(new_count, self._staying()):
+                return process.sleep_at
+            if process.channel.offer(Sleep(process.sleep_at)):
+                process.phase = "retiring"
+        return math.inf
+
+    def _staying(self) -> list[_Process]:
+        """Return the processes that are not about to make room."""
+        processes = self._processes.values()
+        return [each for each in processes if each.phase not in ("retiring", "stopping") and each.demand != "ending"]
+
+    def _shortage(self, new_count: int, processes: list[_Process]) -> bool:
+        """Check whether `new_count` processes in addition to `processes` exceed a limit."""
+        awake_count = sum(each.demand != "none" for each in processes) + new_count
+        used_bytes = sum(each.private_bytes for each in processes) + new_count * STARTING_BYTES
+        return awake_count > self._settings.awake_max or used_bytes > self._bytes_max
 
     # ── processes ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -255,13 +347,22 @@ class Supervisor:
         while number in self._processes:
             number = number % NODE_MAX + 1
         self._last_number = number
-        start = Start(self._store.node_config(record), number, self._settings.idle_seconds)
+        config, has_demand = (
+            self._store.node_config(record),
+            cluster.caller_count > 0 or cluster.due_at <= time.monotonic(),
+        )
+        start = Start(config, number, self._settings.idle_seconds, has_demand, cluster.due_at)
+        node = config.node
+        key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
-            process = _Process(self._forks.fork(start), number)
+            process = _Process(
+                self._forks.fork(start), number, demand="active" if has_demand else "none", key_numbers=key_numbers
+            )
         except OSError as error:
             self._failed(cluster, f"could not start its process: {error}")
         else:
             cluster.process = self._processes[number] = process
+            cluster.due_at = math.inf  # the process keeps track of it
             process.following = self._loop.create_task(self._follow(cluster, process))
         self._changed()
 
@@ -269,7 +370,7 @@ class Supervisor:
         """Apply the messages of a process until it exits."""
         async for message in process.messages():
             if isinstance(message, Status) and process.phase != "stopping":
-                process.sleep_at = message.sleep_at
+                process.sleep_at, process.demand = message.sleep_at, message.demand
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)
                 process.ready_at = min(process.ready_at, time.monotonic())
                 process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
@@ -283,6 +384,8 @@ class Supervisor:
             cluster.failures = 0
         if process.due_at is None:
             self._failed(cluster, "its process ended unexpectedly")
+            if process.demand != "none" or not process.is_held:
+                cluster.due_at = cluster.not_before
         else:
             logger.info("cluster %s: asleep", cluster.identifier, extra={"facts": {"cluster": cluster.identifier}})
             cluster.due_at = process.due_at
@@ -293,7 +396,7 @@ class Supervisor:
     def _failed(self, cluster: _Cluster, reason: str) -> None:
         pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
         cluster.failures += 1
-        cluster.due_at = cluster.not_before = time.monotonic() + pause
+        cluster.not_before = time.monotonic() + pause
         facts = {"cluster": cluster.identifier}
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
 

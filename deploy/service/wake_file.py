@@ -2,6 +2,8 @@
 
 It holds a Unix time. A process writes 0 before it starts its node. After a clean stop it writes the time at which work
 is next due, or deletes the file if none will be. A cluster that was killed is therefore woken immediately.
+
+The empty file `peers-lag` exists if a member may have lacked commits when this node's demand last ended.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from pathlib import Path
 from journal.durable_files import replace_file
 
 NAME = "wake-at"
+LAG_NAME = "peers-lag"
 
 
 def write_wake_time(directory: Path, wake_at: float | None) -> None:
@@ -29,3 +32,11 @@ def read_wake_time(directory: Path) -> float | None:
         return None
     except (OSError, ValueError):
         return 0.0
+
+
+def write_lag(directory: Path, *, has_lagging_peers: bool) -> None:
+    """Record whether a member lacks commits. Raise OSError on failure."""
+    if has_lagging_peers:
+        replace_file(directory / LAG_NAME, b"")
+    else:
+        (directory / LAG_NAME).unlink(missing_ok=True)

@@ -37,6 +37,7 @@ class PeerListener:
         self.sockets = sockets
         self._handler = handler
         self._tls = tls
+        self._is_closed = False
         self._pending = PendingConnections(PENDING_CONNECTIONS_MAX, PENDING_PER_ADDRESS_MAX, PENDING_SECONDS_MAX)
         self._serving: set[asyncio.Task[None]] = set()
         self._accepting = [asyncio.ensure_future(self._accept(each)) for each in sockets]
@@ -47,6 +48,7 @@ class PeerListener:
             task.cancel()
             with contextlib.suppress(OSError):  # already closed
                 listening.shutdown(socket.SHUT_RDWR)  # frees the port now, not when the task ends
+        self._is_closed = True
         self._pending.close()
 
     async def _accept(self, listening: socket.socket) -> None:
@@ -62,11 +64,18 @@ class PeerListener:
                     self._pending.displace()
                     await asyncio.sleep(_SHORTAGE_SECONDS)
                     continue
-                connection = _Accepted(connected)
-                self._pending.enter(connection, address[0])
-                task = asyncio.ensure_future(self._serve(connection))
-                self._serving.add(task)
-                task.add_done_callback(self._serving.discard)
+                self.adopt(connected, address[0])
+
+    def adopt(self, connected: socket.socket, address: str) -> None:
+        """Serve an accepted non-blocking socket that comes from the IP address `address`."""
+        if self._is_closed:
+            connected.close()
+            return
+        connection = _Accepted(connected)
+        self._pending.enter(connection, address)
+        task = asyncio.ensure_future(self._serve(connection))
+        self._serving.add(task)
+        task.add_done_callback(self._serving.discard)
 
     async def _serve(self, connection: _Accepted) -> None:
         loop = asyncio.get_running_loop()

@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 from journal import system
+from journal.configuration import split_host
 from journal.durable_files import fsync_directory
 from journal.environment import ClockErrorSource, ConnectionHandler, Environment
 from journal.frames import PeerReader
@@ -216,6 +217,16 @@ def _watch(writer: asyncio.StreamWriter) -> None:
             connection.setsockopt(level, option, value)
 
 
+def with_keepalive(handler: ConnectionHandler) -> ConnectionHandler:
+    """Return a handler that enables TCP keepalive and then calls `handler`."""
+
+    async def watched(reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+        _watch(writer)
+        await handler(reader, writer)
+
+    return watched
+
+
 class SystemNetwork:
     """TCP, with TLS when a context is given."""
 
@@ -223,12 +234,7 @@ class SystemNetwork:
         self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None
     ) -> listener.PeerListener:
         """Listen for peer connections, with TCP keepalive on each; see `journal.raft.listener`."""
-
-        async def watched(reader: PeerReader, writer: asyncio.StreamWriter) -> None:
-            _watch(writer)
-            await handler(reader, writer)
-
-        return await listener.listen(watched, host, port, tls)
+        return await listener.listen(with_keepalive(handler), split_host(host)[1], port, tls)
 
     async def connect(
         self, host: str, port: int, tls: ssl.SSLContext | None
@@ -237,7 +243,10 @@ class SystemNetwork:
         loop = asyncio.get_running_loop()
         reader = PeerReader(loop=loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
-        transport, _ = await loop.create_connection(lambda: protocol, host, port, ssl=tls)
+        name, address = split_host(host)
+        transport, _ = await loop.create_connection(
+            lambda: protocol, address, port, ssl=tls, server_hostname=name if tls else None
+        )
         writer = asyncio.StreamWriter(transport, protocol, reader, loop)
         _watch(writer)
         return reader, writer

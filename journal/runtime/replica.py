@@ -122,6 +122,7 @@ class Replica:
         self._server_tls = server_tls
         self._client_tls = client_tls
         self.name = settings.name
+        self.transfers_at_stop = True
         self.clock = HybridClock(environment.clock, lead_us=int(settings.commit_lead_ms * 1000))
         self.space = FreeSpace(settings.name, environment.clock.monotonic)
         self.on_note: Callable[[bytes], object] = lambda data: None
@@ -318,7 +319,7 @@ class Replica:
         lifetime.draining = True
         queue.fairness.release()
         deadline = lifetime.loop.time() + self.settings.drain_seconds
-        if self.is_leader and not self.membership.is_alone:
+        if self.is_leader and self.transfers_at_stop and not self.membership.is_alone:
             self.transfer.begin(None, None)
         while lifetime.running and (
             queue.waiting
