@@ -32,7 +32,6 @@ from deploy.service.channel import (
     Client,
     Demand,
     PeerSocket,
-    RelayedClient,
     Reload,
     Sleep,
     Start,
@@ -256,12 +255,10 @@ class _ClusterProcess:
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
                     await self._wait_for_login_slot()
                     try:
-                        await self._listener.adopt(client, message.hello, is_direct=message.is_direct)
+                        await self._listener.adopt(client, message)
                     except OSError as error:
                         logger.info("a client left before it could be served: %s", error)
                         client.close()
-                case RelayedClient() if client is not None:
-                    await self._listener.adopt_relayed(client, (message.address, message.port))
                 case Cancel() if self._node.listener is not None:
                     self._listener.registry.cancel(message.process_id, message.secret)
                 case Reload():
