@@ -15,6 +15,7 @@ only by their owner. They are not encrypted, because a node must start unattende
 from __future__ import annotations
 
 import datetime
+import hmac
 import ipaddress
 import logging
 import os
@@ -39,6 +40,7 @@ logger = logging.getLogger(__name__)
 CA_CERTIFICATE = "ca.pem"
 CA_KEY = "ca.key"
 AUTHORITY_DAYS = 3650
+DERIVED_DAYS = 36_500
 NODE_DAYS = 825
 CLIENT_DAYS = 365
 NAME_BYTES_MAX = 64  # ub-common-name, RFC 5280
@@ -47,6 +49,7 @@ OWN_KEY = "own.key"
 TOKEN_PUBLIC_KEY = "token.pem"
 TOKEN_KEY = "token.key"
 RENEWAL_DAYS = 30
+_LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _SYSTEM_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
 _CLOCK_TOLERANCE = datetime.timedelta(hours=1)
 """Certificates are backdated by this much, for nodes whose clocks are behind."""
@@ -140,7 +143,7 @@ class LocalTls(NamedTuple):
         )
 
 
-def ensure_local_tls(directory: Path, hosts: Sequence[str]) -> LocalTls:
+def ensure_local_tls(directory: Path, hosts: Sequence[str], shared: tuple[bytes, str] | None = None) -> LocalTls:
     """Create or renew a local CA and a server certificate in a directory, and return their files.
 
     The CA has name constraints: it can vouch only for `hosts` and loopback, so trusting it does not expose a client's
@@ -149,6 +152,7 @@ def ensure_local_tls(directory: Path, hosts: Sequence[str]) -> LocalTls:
 
     Args:
         hosts: Addresses, host names and wildcards such as `*.dsql.us-east-1.on.aws`. Loopback is always added.
+        shared: A secret and a domain, for a CA that is the same in several directories and covers the whole domain.
 
     Raises:
         CertificateError: A file is damaged.
@@ -156,17 +160,15 @@ def ensure_local_tls(directory: Path, hosts: Sequence[str]) -> LocalTls:
     """
     directory.mkdir(0o700, parents=True, exist_ok=True)
     files = LocalTls.of(directory)
-    hosts = sorted({*hosts, "localhost", "127.0.0.1", "::1"})
+    hosts = sorted({*hosts, *_LOOPBACK})
     subtrees = [
         x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
-        for name in (_general_name(host.removeprefix("*.")) for host in hosts)
+        for name in (_general_name(host.removeprefix("*.")) for host in ([shared[1], *_LOOPBACK] if shared else hosts))
     ]
     constraints = x509.NameConstraints(subtrees, None)
     found = _load_current(directory / CA_KEY, constraints)
-    if found is None:
-        key = ec.generate_private_key(ec.SECP256R1())
-        # Clients look a CA up by its name, and may trust those of several data directories.
-        builder = _authority_builder(f"Boreal local authority {os.urandom(4).hex()}", key, AUTHORITY_DAYS)
+    builder, key = _derived_authority(shared[0] if shared else os.urandom(32), AUTHORITY_DAYS)
+    if found is None or (shared and found[1].public_key() != key.public_key()):
         found = _store(directory / CA_KEY, builder.add_extension(constraints, critical=True), key, key), key
     authority, authority_key = found
     names = x509.SubjectAlternativeName(map(_general_name, hosts))
@@ -184,6 +186,35 @@ def ensure_local_tls(directory: Path, hosts: Sequence[str]) -> LocalTls:
     return files
 
 
+def derive_secret(secret: bytes, purpose: str) -> bytes:
+    """Return 32 bytes that reveal nothing about `secret`, or about what it gives for another purpose."""
+    return hmac.digest(secret, purpose.encode(), "sha256")
+
+
+def issue_derived(secret: bytes, names: Sequence[str]) -> tuple[str, str]:
+    """Return (the CA that `secret` determines, a new certificate for a peer with its key) in PEM.
+
+    Every holder of the secret can issue them, and a cluster may sleep for years, so they practically never expire.
+    """
+    builder, authority_key = _derived_authority(secret, DERIVED_DAYS)
+    authority, key = builder.sign(authority_key, hashes.SHA256()), ec.generate_private_key(ec.SECP256R1())
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    leaf = (
+        _leaf_builder(names[0], key, authority, authority_key, DERIVED_DAYS, usages)
+        .add_extension(x509.SubjectAlternativeName(map(x509.DNSName, names)), critical=False)
+        .sign(authority_key, hashes.SHA256())
+    )
+    pem = serialization.Encoding.PEM
+    return authority.public_bytes(pem).decode(), (leaf.public_bytes(pem) + _private_pem(key)).decode()
+
+
+def _derived_authority(secret: bytes, days: int) -> tuple[x509.CertificateBuilder, ec.EllipticCurvePrivateKey]:
+    # 255 bits stay below the order of the curve.
+    key = ec.derive_private_key((int.from_bytes(derive_secret(secret, "key")) >> 1) + 1, ec.SECP256R1())
+    # Clients look a CA up by its name, and may trust those of several data directories.
+    return _authority_builder(f"Boreal local authority {derive_secret(secret, 'name')[:4].hex()}", key, days), key
+
+
 def _load_current(
     file: Path, extension: x509.ExtensionType
 ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey] | None:
@@ -199,7 +230,8 @@ def _load_current(
         raise CertificateError(f"{file} is damaged ({error}); remove it to have a new one created") from error
     remaining = certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)
     if remaining.days < RENEWAL_DAYS or extension not in [each.value for each in certificate.extensions]:
-        logger.warning("replacing %s, which expires soon or is for other host names", file)
+        level = logging.WARNING if file.name == CA_KEY else logging.INFO  # clients must be given a new CA
+        logger.log(level, "replacing %s, which expires soon or is for other host names", file)
         return None
     return certificate, key
 

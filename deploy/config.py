@@ -626,7 +626,14 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
 def _from_text(key: str, text: str, source: str) -> object:
     """Parse an environment variable's value. List settings are comma-separated; others are returned as text."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
-    if key in ("roles", "optimizations_off", "http_allowed_hosts", "http_allowed_origins", "kms_keys_allowed"):
+    if key in (
+        "roles",
+        "optimizations_off",
+        "http_allowed_hosts",
+        "http_allowed_origins",
+        "kms_keys_allowed",
+        "fleet_seeds",
+    ):
         return parts
     if key != "members":
         return text

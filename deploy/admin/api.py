@@ -87,14 +87,18 @@ class ControlFile(msgspec.Struct):
     is_partial: bool = False
 
 
-class MemberOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Request to add a learner (with its address), promote a learner, or remove a member."""
+class MemberOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Request to add a learner (with its address), promote a learner, or remove a member.
+
+    With `is_repeatable`, a change that is already committed succeeds, and a leader that is to be removed steps down.
+    """
 
     change: Literal["add", "promote", "remove"]
     name: str
     host: str = ""
     port: int = 0
     witness: bool = False
+    is_repeatable: bool = False
 
 
 class LeaderOrder(msgspec.Struct, forbid_unknown_fields=True):

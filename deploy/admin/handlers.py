@@ -94,6 +94,11 @@ class AdminHandlers:
         if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
             return _answer("adding a member requires a name, a host and a port")
         await self._free_for_change(replica)
+        if order.is_repeatable and replica.is_leader:
+            if await self._is_committed(replica, order):
+                return _answer("")
+            if (order.change, order.name) == ("remove", replica.name):
+                await self._decided(lambda callback: replica.members.transfer(None, callback))
         if order.change == "remove" and replica.is_leader and replica.transport.may_be_last_with_tables(order.name):
             ranges = self._control.placer.overview().ranges if self._control.placer is not None else []
             if not ranges or not all(any(one.state == "serving" for one in each.replicas) for each in ranges):
@@ -105,6 +110,16 @@ class AdminHandlers:
         if verdict is not None and verdict.outcome is not Outcome.COMMITTED:
             return self._refused(replica, verdict)
         return _answer("")
+
+    async def _is_committed(self, replica: Replica, order: MemberOrder) -> bool:
+        # The barrier shows that no later leader has changed the configuration.
+        failure = await self._decided(lambda callback: replica.reads.barrier(callback, for_client=False))
+        if failure is not None or replica.members.change_refusal:
+            return False
+        if (known := replica.membership.configuration.member(order.name)) is None:
+            return order.change == "remove"
+        is_caught_up = known.name == replica.name or replica.consensus.is_caught_up(known.name)
+        return order.change == "add" or (order.change == "promote" and known.voter and is_caught_up)
 
     async def _leader(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, LeaderOrder)

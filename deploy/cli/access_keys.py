@@ -93,6 +93,7 @@ def create(
         click.echo(
             "\n".join(f"{field:10} {fields[field]}" for field in ("principal", "id", "secret") if field in fields)
         )
+    _publish(keys)
 
 
 @access_key.command("list")
@@ -123,8 +124,27 @@ def revoke(key_id: str, data: Path | None, file: Path | None, as_json: bool) -> 
 
     Its tokens and requests are refused from now on, and change streams that it opened end. Other sessions stay open.
     """
-    key = _open(data, file).revoke(key_id)
+    keys = _open(data, file)
+    key = keys.revoke(key_id)
+    _publish(keys)
     click.echo(json.dumps(_fields(key)) if as_json else f"revoked {key.id} of {key.principal}")
+
+
+def _publish(keys: AccessKeys) -> None:
+    """On a host of a fleet, wait until the other hosts have the change. Raise CommandError if they cannot get it."""
+    from deploy.service.settings import FLEET_KEY_NAME
+
+    if (keys.path.parent / FLEET_KEY_NAME).exists():
+        from deploy.fleet.commands import PUBLISH, ask
+        from deploy.fleet.links import Unavailable
+
+        try:
+            behind = ask(keys.path.parent, PUBLISH, True)
+        except Unavailable as error:
+            hint = "The other hosts get it when this one reaches the system cluster. If it is urgent, repeat it there."
+            raise CommandError(f"only this host has the change so far: {error}", hint) from error
+        if behind:
+            click.echo(f"warning: these hosts do not have the change yet: {', '.join(behind)}", err=True)
 
 
 def key_from_environment() -> tuple[str, str]:

@@ -40,6 +40,7 @@ from deploy.cli.errors import (
     report_errors,
 )
 from deploy.cli.export import export
+from deploy.cli.fleet import fleet
 from deploy.cli.history import history
 from deploy.cli.hosts import hosts
 from deploy.cli.key import key as key_commands
@@ -69,7 +70,7 @@ SECTIONS = {
     "Work with data": ("sql", "history", "undo", "export", "mcp"),
     "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
     "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
-    "Run serverless clusters": ("serve", "service"),
+    "Run serverless clusters": ("serve", "service", "fleet"),
     "Manage credentials and encryption": ("cert", "token", "access-key", "key"),
 }
 """The commands under each heading of the help."""
@@ -453,7 +454,7 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
 
 for _command in (
     access_key, backup, restore, cert, cluster, debug, export, history, hosts, key_commands, mcp, member, storage,
-    serve, service, sql, token, undo, usage,
+    serve, fleet, service, sql, token, undo, usage,
 ):  # fmt: skip
     main.add_command(_command)
 report_errors(main)

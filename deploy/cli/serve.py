@@ -25,11 +25,14 @@ from journal.system import require_linux
 @click.option("--profile", type=click.Choice(["dsql", "dsql-strict"]), help="Profile of all clusters [default: dsql].")
 @seconds_option("--idle-seconds", type=float, help="Idle time until a cluster sleeps [default: 300].")
 @file_option("--config", "config_file", help="TOML configuration file.")
-def serve(config_file: Path | None, **flags: Any) -> None:
+@click.option("--regions", metavar="NAME,...", help="Run a whole fleet with these regions on this machine.")
+@click.option("--zones", type=click.IntRange(1, 6), metavar="N", help="With --regions: hosts per region [default: 3].")
+def serve(config_file: Path | None, regions: str | None, zones: int | None, **flags: Any) -> None:
     """Run many clusters behind Aurora DSQL's API, in the foreground.
 
-    Each cluster is a single node that runs only while it is in use. SIGTERM or Ctrl-C stops the service after open
-    transactions have finished. SIGHUP renews and reloads the certificates.
+    A cluster runs only while it is in use. It is a single node, or has three members if the service is part of a fleet.
+
+    SIGTERM or Ctrl-C stops the service after open transactions have finished. SIGHUP renews the certificates.
 
     Exit status: 0 if stopped on request; 1 if the service could not start.
     """
@@ -39,4 +42,19 @@ def serve(config_file: Path | None, **flags: Any) -> None:
     settings = load_settings(ServiceSettings, config_file, os.environ, flags)
     from deploy.service.server import run_service
 
-    run_service(settings, click.echo, shows_secret=sys.stdout.isatty())
+    shows_secret = sys.stdout.isatty()
+    if regions is not None:
+        from deploy.fleet.local import run_local_fleet
+
+        if flags["region"] or settings.fleet_host:
+            raise click.UsageError("--regions cannot be combined with --region or the setting fleet_host")
+        names = [load_settings(ServiceSettings, None, {}, {"region": each}).region for each in regions.split(",")]
+        run_local_fleet(settings, list(dict.fromkeys(names)), zones or 3, click.echo, shows_secret=shows_secret)
+    elif zones is not None:
+        raise click.UsageError("--zones requires --regions")
+    elif settings.fleet_host:
+        from deploy.fleet.host import FleetHost
+
+        run_service(settings, click.echo, shows_secret=shows_secret, fleet_of=FleetHost)
+    else:
+        run_service(settings, click.echo, shows_secret=shows_secret)

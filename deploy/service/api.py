@@ -13,9 +13,10 @@ import logging
 import socket
 import time
 import uuid
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from typing import Protocol
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -23,13 +24,11 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from deploy.service.audit import AuditLog, Entry, Identity
-from deploy.service.clusters import ClusterStore
 from deploy.service.console import ServiceConsole
-from deploy.service.lifecycle import Lifecycle
-from deploy.service.model import OPERATIONS, ApiError, decode_request, invalid
-from deploy.service.operations import Caller, Operations, Response
+from deploy.service.model import OPERATIONS, ApiError, Shape, decode_request, invalid
+from deploy.service.operations import Caller, Response
 from deploy.service.settings import ServiceSettings
-from deploy.service.supervisor import Supervisor
+from deploy.service.supervisor import Destinations
 from frontend.http.app import request_logger
 from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import BACKLOG
@@ -51,20 +50,31 @@ TEXT_LENGTH_MAX = 500
 _UNKNOWN = "UnknownOperation"
 
 
+class Calls(Protocol):
+    """Carries out requests: `Operations`, or a fleet."""
+
+    @property
+    def regions(self) -> Collection[str]:
+        """Return the regions for which requests may be signed."""
+
+    async def call(self, request: Shape, caller: Caller) -> Response:
+        """Carry out a request."""
+
+
 @asynccontextmanager
 async def serve_api(
     settings: ServiceSettings,
-    store: ClusterStore,
-    supervisor: Supervisor,
+    operations: Calls,
+    supervisor: Destinations,
     sockets: Sequence[socket.socket],
     tls: ServerTls,
 ) -> AsyncIterator[HttpConnections]:
-    """Serve the API on listening sockets, and resume interrupted copies and deletions.
+    """Serve the API on listening sockets.
 
     Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
     """
-    lifecycle, connections = Lifecycle(store, supervisor), HttpConnections(tls, CONNECTIONS_MAX)
-    handler = _Handler(settings, Operations(settings, store, lifecycle))
+    connections = HttpConnections(tls, CONNECTIONS_MAX)
+    handler = _Handler(settings, operations)
     application = web.Application(client_max_size=BODY_BYTES_MAX)
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
@@ -81,10 +91,7 @@ async def serve_api(
     protocols = runner.server
     assert protocols is not None  # created by setup()
     async with AsyncExitStack() as closing:
-        closing.push_async_callback(lifecycle.stop)
         closing.push_async_callback(runner.cleanup)
-        for cluster in store.all():
-            lifecycle.follow(None, cluster)
         for each in sockets:
             listener = await asyncio.get_running_loop().create_server(
                 lambda: connections.admit(protocols()), sock=each, backlog=BACKLOG
@@ -94,7 +101,7 @@ async def serve_api(
 
 
 class _Handler:
-    def __init__(self, settings: ServiceSettings, operations: Operations) -> None:
+    def __init__(self, settings: ServiceSettings, operations: Calls) -> None:
         self._settings = settings
         self._operations = operations
         self._keys = AccessKeys(settings.access_keys_file)
@@ -102,11 +109,13 @@ class _Handler:
         self._call_count = 0
 
     async def handle(self, name: str, request: web.Request) -> web.Response:
+        authorization = request.headers.get("Authorization", "")
+        signed_for = (region for region in self._operations.regions if f"/{region}/dsql/" in authorization)
         entry = Entry(
             event_time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
             event_source="dsql.amazonaws.com",
             event_name=name,
-            aws_region=self._settings.region,
+            aws_region=next(signed_for, self._settings.region),
             request_id=str(uuid.uuid4()),
             source_address=request.remote or "",
             user_agent=_bounded(request.headers.get("User-Agent", "")),
@@ -136,7 +145,7 @@ class _Handler:
             raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
         except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
             raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
-        key = verify_request(request.method, request.raw_path, request.headers, body, self._keys, self._settings.region)
+        key = verify_request(request.method, request.raw_path, request.headers, body, self._keys, entry.aws_region)
         entry.user_identity = Identity(key.id, key.principal, key.account)
         if name == _UNKNOWN:
             raise invalid(f"{request.method} {request.path} is not an operation of this API", "unknownOperation")
@@ -147,7 +156,7 @@ class _Handler:
             raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
         self._call_count += 1
         try:
-            return await self._operations.call(decoded, Caller(key, entry.source_address))
+            return await self._operations.call(decoded, Caller(key, entry.source_address, entry.aws_region))
         finally:
             self._call_count -= 1
 

@@ -18,28 +18,67 @@ import errno
 import logging
 import os
 import shutil
+import time
 import weakref
 from pathlib import Path
 from typing import Any, Literal
 
 import msgspec
 
-from deploy.config import Config
+from deploy.config import Config, MemberSetting
 from deploy.service.settings import ServiceSettings
+from deploy.service.wake_file import read_wake_time
 from journal.durable_files import fsync_directory
 
 logger = logging.getLogger(__name__)
 
 RECORD_NAME = "cluster.json"
 POLICY_NAME = "policy.json"
+CREDENTIAL_NAMES = ("peer-ca.pem", "peer.key")
 DATA_NAME = "data"
+SYSTEM = "system"
+"""The identifier of the cluster that stores a fleet's control state."""
 DAY_SECONDS = 86_400
 RESERVE_BYTES = 2 << 20
 _RESERVE_STEP_BYTES = 64 << 10
 _TEMPORARY = ".tmp"
 
-Status = Literal["CREATING", "ACTIVE", "FAILED", "DELETING"]
-"""Only an ACTIVE cluster may be woken. It is also ACTIVE while it sleeps, because AWS's waiters accept nothing else."""
+Status = Literal["PENDING_SETUP", "CREATING", "ACTIVE", "FAILED", "PENDING_DELETE", "DELETING"]
+"""A cluster that sleeps is also ACTIVE, because AWS's waiters accept nothing else."""
+Role = Literal["full", "witness"]
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """The place of a host's node in a replicated cluster (`deploy.fleet`).
+
+    Attributes:
+        is_founder: Whether it starts the journal. Any other member gets its data from those in `members`.
+        credentials: The contents of `CREDENTIAL_NAMES`, which are valid only among the nodes of this journal.
+    """
+
+    journal: str
+    number: int
+    role: Role
+    is_founder: bool
+    own: MemberSetting
+    members: tuple[MemberSetting, ...]
+    credentials: tuple[str, str] = ("", "")
+
+    def settings(self, directory: Path) -> dict[str, Any]:
+        """Return the node settings, given the directory of the node's record."""
+        authority, identity = (str(directory / name) for name in CREDENTIAL_NAMES)
+        return {
+            "cluster": self.journal,
+            "node_id": self.number,
+            "roles": ("journal",) if self.role == "witness" else ("journal", "storage", "frontend"),
+            "members": self.members,
+            "joining": not self.is_founder,
+            "peer_host": self.own.host,
+            "peer_port": self.own.port,
+            "peer_ca_file": authority,
+            "peer_certificate_file": identity,
+            "peer_key_file": identity,
+        }
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -84,6 +123,9 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         policy, policy_version: The policy document or "", and the number of documents that the cluster has had.
         kms_key, is_customer_key: The key that encrypts the cluster or "", and whether a caller has named it.
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
+        region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
+        peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
+        membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
     identifier: str
@@ -102,6 +144,16 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     failure: Failure | None = None
     creation: Receipt | None = None
     receipts: tuple[Receipt, ...] = ()
+    region: str = ""
+    placement: str = ""
+    peers: tuple[str, ...] = ()
+    witness_region: str = ""
+    membership: Membership | None = None
+
+    @property
+    def takes_clients(self) -> bool:
+        """Check whether the cluster may be woken."""
+        return self.status in ("ACTIVE", "PENDING_DELETE")
 
     @property
     def journal_retention_hours(self) -> float:
@@ -151,7 +203,11 @@ class ClusterStore:
     def node_config(self, cluster: Cluster) -> Config:
         """Return the settings of the cluster's process."""
         settings, directory = self._settings, self.directory(cluster.identifier)
+        own = cluster.membership.settings(directory) if cluster.membership is not None else {}
+        if cluster.identifier == SYSTEM:
+            own |= {"profile": "dsql", "commit_failure_share": 0.0}
         return settings.cluster_config().replace(
+            **own,
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),
             cluster_arn=settings.cluster_arn(cluster.account, cluster.identifier),
@@ -159,6 +215,11 @@ class ClusterStore:
             endpoint=settings.endpoint(cluster.identifier),
             journal_retention_hours=cluster.journal_retention_hours,
         )
+
+    async def asleep_seconds(self, identifier: str) -> float:
+        """Return for how long a cluster has neither run nor been changed. Both replace files in its directory."""
+        directory = self.directory(identifier)
+        return 0.0 if read_wake_time(directory) == 0 else max(time.time() - directory.stat().st_mtime, 0.0)
 
     def lock(self, name: str) -> asyncio.Lock:
         """Return the lock to hold from reading the record of the cluster `name` until its change has been saved."""
@@ -209,10 +270,13 @@ class ClusterStore:
 
 
 def _write(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
-    contents = {RECORD_NAME: msgspec.json.format(msgspec.json.encode(cluster))}
+    contents = {}
+    if cluster.membership is not None:  # these come first, because a record is of no use without them
+        contents = dict(zip(CREDENTIAL_NAMES, map(str.encode, cluster.membership.credentials), strict=True))
+    contents[RECORD_NAME] = msgspec.json.format(msgspec.json.encode(cluster))
     if with_policy:
         contents[POLICY_NAME] = cluster.policy.encode()
-    # Both files are written before either is renamed, so that a full disk changes neither.
+    # All files are written before any is renamed, so that a full disk changes none.
     for name, content in contents.items():
         with (directory / (name + _TEMPORARY)).open("wb") as file:
             file.write(content)

@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 
 from deploy.service.channel import Client
 from deploy.service.settings import ServiceSettings
-from deploy.service.supervisor import Supervisor
+from deploy.service.supervisor import Destinations
 from frontend.errors import SqlError
 from frontend.http.browsers import BrowserPolicy
 from frontend.http.connections import HttpConnections
@@ -37,7 +37,7 @@ _LOGGED_IN = messages.AUTHENTICATION_CLEARTEXT_PASSWORD + messages.AUTHENTICATIO
 class ServiceConsole:
     """The console's routes on the API port."""
 
-    def __init__(self, settings: ServiceSettings, supervisor: Supervisor, connections: HttpConnections) -> None:
+    def __init__(self, settings: ServiceSettings, supervisor: Destinations, connections: HttpConnections) -> None:
         self._settings = settings
         self._supervisor = supervisor
         self._connections = connections

@@ -54,6 +54,11 @@ class Lifecycle:
             previous = self._tasks.get(new.identifier)
             self._tasks[new.identifier] = asyncio.create_task(self._run(step, new.identifier, previous))
 
+    async def discard(self, identifier: str) -> None:
+        """Cancel a cluster's work, stop its process and remove its files. Raise OSError on failure."""
+        await _cancel([self._tasks[identifier]] if identifier in self._tasks else [])
+        await self._delete(identifier)
+
     async def stop(self) -> None:
         """Cancel all work. The next start of the service resumes it."""
         await _cancel(list(self._tasks.values()))

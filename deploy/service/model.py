@@ -96,7 +96,20 @@ class ClusterSource(Shape, frozen=True):
     point_in_time: PointInTimeSource
 
 
+class MultiRegionProperties(Shape, frozen=True):
+    witness_region: Annotated[str, Meta(max_length=50)] = ""
+    clusters: Annotated[tuple[Arn, ...], Meta(max_length=3)] | None = None
+    multi_region_enabled: bool | None = None
+
+    def __post_init__(self) -> None:
+        if self.multi_region_enabled is None and not (self.witness_region or self.clusters):
+            raise ValueError("One of multiRegionEnabled, witnessRegion and clusters is required")
+        if self.multi_region_enabled is False and (self.witness_region or self.clusters):
+            raise ValueError("witnessRegion and clusters require that multiRegionEnabled is not false")
+
+
 class CreateCluster(Shape, frozen=True):
+    multi_region_properties: MultiRegionProperties | msgspec.UnsetType = msgspec.UNSET
     deletion_protection_enabled: bool = True
     tags: Tags = {}
     policy: PolicyDocument | None = None
@@ -129,6 +142,7 @@ class GetCluster(ById, frozen=True):
 
 
 class UpdateCluster(ById, frozen=True):
+    multi_region_properties: MultiRegionProperties | msgspec.UnsetType = msgspec.UNSET
     deletion_protection_enabled: bool | None = None
     kms_encryption_key: KmsKey | None = None
     recovery_period_in_days: RecoveryDays | None = None
@@ -209,7 +223,6 @@ class Unsupported(NamedTuple):
 
 
 UNSUPPORTED_MEMBERS = {
-    "multiRegionProperties": Unsupported("each cluster of the service is a single node"),
     "metricGroups": Unsupported("query pg_stat_statements in the cluster instead", []),
     "ephemeral": Unsupported("delete the cluster with DeleteCluster"),
     "earlyAccess": Unsupported("there are no early-access features", []),

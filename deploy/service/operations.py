@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import hashlib
 import math
 import secrets
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
-from typing import Any, NamedTuple
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -25,7 +28,7 @@ from msgspec.structs import replace
 from deploy.keys.directory import check_access
 from deploy.keys.kms import EncryptionError
 from deploy.service import model
-from deploy.service.clusters import DATA_NAME, Cluster, ClusterStore, Receipt, Source
+from deploy.service.clusters import DATA_NAME, Cluster, Receipt, Source
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.model import ApiError, invalid
 from deploy.service.settings import ServiceSettings
@@ -44,10 +47,11 @@ Result = tuple[Cluster, Response]
 
 
 class Caller(NamedTuple):
-    """The key that signed a call, and the IP address that the call came from."""
+    """The key that signed a call, the IP address that the call came from, and the region that it was signed for."""
 
     key: AccessKey
     address: str
+    region: str = ""
 
     def may(self, action: str, arn: str, policy: str = "") -> bool:
         """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
@@ -62,10 +66,33 @@ class Caller(NamedTuple):
             )
 
 
-class Operations:
-    """Carries out validated requests."""
+class Records(Protocol):
+    """Where the records are: in a `ClusterStore`, which describes the methods, or in a fleet's control state."""
 
-    def __init__(self, settings: ServiceSettings, store: ClusterStore, lifecycle: Lifecycle) -> None:
+    def get(self, identifier: str) -> Cluster | None:
+        """Return a cluster."""
+
+    def all(self) -> list[Cluster]:
+        """Return all clusters."""
+
+    def directory(self, identifier: str) -> Path:
+        """Return a cluster's directory."""
+
+    def lock(self, name: str) -> AbstractAsyncContextManager[object]:
+        """Return the lock on a record."""
+
+    async def save(self, cluster: Cluster) -> None:
+        """Save a record."""
+
+    async def asleep_seconds(self, identifier: str) -> float:
+        """Return for how long a cluster has been asleep."""
+
+
+class Operations:
+    """Carries out validated requests for one region. `lifecycle` is None in a fleet, whose hosts follow the records."""
+
+    def __init__(self, settings: ServiceSettings, store: Records, lifecycle: Lifecycle | None) -> None:
+        self.regions = {settings.region}
         self._settings = settings
         self._store = store
         self._lifecycle = lifecycle
@@ -113,17 +140,24 @@ class Operations:
                     raise _conflict(old, "is being deleted")
                 if receipt is not None:
                     new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
-                await self._store.save(new)
-                self._lifecycle.follow(old, new)
+                await self._save(old, new)
             return response
 
+    async def _save(self, old: Cluster | None, new: Cluster) -> None:
+        await self._store.save(new)
+        if self._lifecycle is not None:
+            self._lifecycle.follow(old, new)
+
+    def _is_here(self, cluster: Cluster) -> bool:
+        return cluster.region in ("", self._settings.region)
+
     def _arn(self, cluster: Cluster) -> str:
-        return self._settings.cluster_arn(cluster.account, cluster.identifier)
+        return self._settings.cluster_arn(cluster.account, cluster.identifier, cluster.region)
 
     def _find(self, name: str, action: str, caller: Caller) -> Cluster:
         """Return the cluster with this ID or ARN, if the caller may perform the action on it."""
         cluster = self._store.get(_identifier(name))
-        if cluster is None or name not in (cluster.identifier, self._arn(cluster)):
+        if cluster is None or not self._is_here(cluster) or name not in (cluster.identifier, self._arn(cluster)):
             caller.require(action, self._settings.cluster_arn(caller.key.account, _identifier(name)))
             raise _not_found(name, f"cluster {name} does not exist")
         caller.require(action, self._arn(cluster), cluster.policy)
@@ -142,12 +176,12 @@ class Operations:
         for action in filter(actions.get, actions):
             caller.require(action, settings.cluster_arn(caller.key.account, "*"))
         receipt, clusters = _receipt(request, caller), self._store.all()
-        for earlier in clusters:
+        for earlier in filter(self._is_here, clusters):
             if _is_retry(receipt, earlier.creation):
                 return earlier
         if len(clusters) >= settings.clusters_max:
             message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
-            raise _over_quota("*", "clusters_max", message)
+            raise over_quota("*", "clusters_max", message)
         cluster = Cluster(
             identifier=base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26],
             account=caller.key.account,
@@ -159,9 +193,12 @@ class Operations:
             recoverable_since=math.floor(now),
             kms_key=settings.kms_key,
             creation=receipt,
+            region=settings.region if settings.fleet_host else "",
         )
         if request.source is not None:
             cluster = self._with_source(cluster, request.source.point_in_time, caller, now)
+        if (wanted := request.multi_region_properties) and wanted.multi_region_enabled is not False:
+            cluster = self._with_peers(replace(cluster, status="PENDING_SETUP"), wanted, caller)
         if request.recovery_period_in_days is not None:
             cluster = replace(cluster, recovery_days=request.recovery_period_in_days)
         if request.policy is not None:
@@ -173,9 +210,37 @@ class Operations:
             cluster = replace(cluster, kms_key=key, is_customer_key=True)
         if cluster.kms_key and (problem := await self._key_problem(cluster)):
             raise invalid(problem)
-        await self._store.save(cluster)
-        self._lifecycle.follow(None, cluster)
-        return cluster
+        await self._save(None, cluster)
+        return self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
+
+    def _with_peers(self, cluster: Cluster, wanted: model.MultiRegionProperties, caller: Caller) -> Cluster:
+        if not self._settings.fleet_host:
+            raise invalid("multiRegionProperties is not supported without a fleet: see `boreal serve --regions`")
+        arn, peers = self._arn(cluster), set(cluster.peers if wanted.clusters is None else ())
+        caller.require("PutMultiRegionProperties", arn, cluster.policy)
+        if wanted.witness_region:
+            caller.require("PutWitnessRegion", arn, cluster.policy)
+        for name in set(wanted.clusters or ()) - {arn}:
+            caller.require("AddPeerCluster", arn, cluster.policy)
+            peer = self._store.get(_identifier(name))
+            if peer is None or peer.account != cluster.account or self._arn(peer) != name:
+                raise invalid(f"the peer {name} is not a cluster of account {cluster.account}")
+            caller.require("AddPeerCluster", name, peer.policy)
+            peers.add(peer.identifier)
+        if not peers.issuperset(cluster.peers):
+            caller.require("RemovePeerCluster", arn, cluster.policy)
+        new = replace(
+            cluster, peers=tuple(sorted(peers)), witness_region=wanted.witness_region or cluster.witness_region
+        )
+        is_settled = cluster.status != "PENDING_SETUP"
+        if wanted.multi_region_enabled is False or (is_settled and (new != cluster or not peers)):
+            raise invalid(
+                "the regions of a cluster can be changed only while it is PENDING_SETUP: create a new cluster"
+            )
+        return new
+
+    def _peers(self, cluster: Cluster) -> list[Cluster]:
+        return list(filter(None, map(self._store.get, cluster.peers)))
 
     def _with_source(self, cluster: Cluster, point: model.PointInTimeSource, caller: Caller, now: float) -> Cluster:
         source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
@@ -202,7 +267,7 @@ class Operations:
         """List in the order of IDs. The token is the last ID of a page, so changes between pages skip nothing."""
         account, after = caller.key.account, request.next_token or ""
         caller.require("ListClusters", self._settings.cluster_arn(account, "*"))
-        found = sorted(each.identifier for each in self._store.all() if each.account == account)
+        found = sorted(each.identifier for each in filter(self._is_here, self._store.all()) if each.account == account)
         found = [identifier for identifier in found if identifier > after]
         page = found[: request.max_results]
         clusters = [{"identifier": each, "arn": self._settings.cluster_arn(account, each)} for each in page]
@@ -211,6 +276,10 @@ class Operations:
     def _update(self, request: model.UpdateCluster, cluster: Cluster, caller: Caller) -> Result:
         if request.kms_encryption_key not in (None, cluster.kms_key if cluster.is_customer_key else model.DEFAULT_KEY):
             raise invalid("kmsEncryptionKey cannot be changed: create a copy of the cluster with the new key")
+        if request.multi_region_properties:
+            cluster = self._with_peers(cluster, request.multi_region_properties, caller)
+        if request.deletion_protection_enabled and cluster.status == "PENDING_DELETE":
+            cluster = replace(cluster, status="ACTIVE")  # otherwise deleting its peers would defeat the protection
         if request.deletion_protection_enabled is not None:
             cluster = replace(cluster, deletion_protection=request.deletion_protection_enabled)
         if request.recovery_period_in_days is not None:
@@ -228,9 +297,15 @@ class Operations:
                 "deletionProtectionEnabled",
             )
         for other in self._store.all():
-            if other.status == "CREATING" and other.source and other.source.identifier == cluster.identifier:
-                raise _conflict(cluster, f"is the source of cluster {other.identifier}, which is still CREATING")
-        if cluster.status != "DELETING":
+            if (
+                other.status in ("CREATING", "PENDING_SETUP")
+                and other.source
+                and other.source.identifier == cluster.identifier
+            ):
+                raise _conflict(cluster, f"is the source of cluster {other.identifier}, which is still {other.status}")
+        if cluster.status == "ACTIVE" and any(peer.status == "ACTIVE" for peer in self._peers(cluster)):
+            cluster = replace(cluster, status="PENDING_DELETE")
+        elif cluster.status not in ("DELETING", "PENDING_DELETE"):
             cluster = replace(cluster, status="DELETING", failure=None)
         return cluster, self._summary(cluster)
 
@@ -282,6 +357,18 @@ class Operations:
         if cluster.source is not None:
             arn = self._settings.cluster_arn(cluster.account, cluster.source.identifier)
             response["source"] = {"pointInTime": {"sourceClusterArn": arn}}
+        if cluster.peers or cluster.status == "PENDING_SETUP":
+            witness = {"witnessRegion": cluster.witness_region} if cluster.witness_region else {}
+            response["multiRegionProperties"] = {
+                "clusters": [*map(self._arn, [cluster, *self._peers(cluster)])],
+                **witness,
+            }
+        if cluster.status == "ACTIVE" and time.time() - cluster.created_at > (
+            idle := self._settings.idle_status_seconds
+        ):
+            with contextlib.suppress(FileNotFoundError):  # it has just been deleted
+                if await self._store.asleep_seconds(cluster.identifier) > idle:
+                    response["status"] = "IDLE"
         if cluster.failure is not None:
             response["statusReason"] = msgspec.to_builtins(cluster.failure)
         return response
@@ -320,7 +407,7 @@ class Operations:
     def _tag(self, request: model.TagResource, cluster: Cluster, caller: Caller) -> Result:
         tags = cluster.tags | _without_reserved_keys(request.tags)
         if len(tags) > model.TAGS_MAX:
-            raise _over_quota(cluster.identifier, "tags_max", f"a cluster can have at most {model.TAGS_MAX} tags")
+            raise over_quota(cluster.identifier, "tags_max", f"a cluster can have at most {model.TAGS_MAX} tags")
         return replace(cluster, tags=tags), {}
 
     def _untag(self, request: model.UntagResource, cluster: Cluster, caller: Caller) -> Result:
@@ -378,6 +465,7 @@ def _conflict(cluster: Cluster, predicate: str) -> ApiError:
     return ApiError("ConflictException", message, resourceId=cluster.identifier, resourceType="cluster")
 
 
-def _over_quota(name: str, quota: str, message: str) -> ApiError:
+def over_quota(name: str, quota: str, message: str) -> ApiError:
+    """Return a ServiceQuotaExceededException for the cluster `name`."""
     members = {"resourceId": name, "resourceType": "cluster", "serviceCode": "dsql", "quotaCode": quota}
     return ApiError("ServiceQuotaExceededException", message, **members)

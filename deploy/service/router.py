@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from deploy.node.file_limits import descriptor_limit
 from deploy.service.channel import Client
 from deploy.service.settings import ServiceSettings
-from deploy.service.supervisor import Supervisor
+from deploy.service.supervisor import Destinations
 from frontend.errors import SqlError
 from frontend.wire.codec import messages
 from frontend.wire.tls import FIRST_BYTE, ServerTls, TlsChannel
@@ -110,7 +110,7 @@ class Router:
         tls: The configuration with which errors are delivered.
     """
 
-    def __init__(self, settings: ServiceSettings, supervisor: Supervisor, tls: ServerTls) -> None:
+    def __init__(self, settings: ServiceSettings, supervisor: Destinations, tls: ServerTls) -> None:
         self.tls = tls
         self._settings = settings
         self._supervisor = supervisor

@@ -16,27 +16,29 @@ import logging
 import os
 import signal
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 import sdnotify
 
 from deploy import logs
 from deploy.admin.api import SERVICE_SOCKET_NAME
-from deploy.certificates import LocalTls, ensure_local_tls
+from deploy.certificates import LocalTls, derive_secret, ensure_local_tls
 from deploy.client_environment import admin_key, client_variables, publish
 from deploy.config import ConfigError
 from deploy.data_directory import lock
 from deploy.node.process import keep_watchdog
-from deploy.service.api import serve_api
+from deploy.service.api import Calls, serve_api
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
+from deploy.service.lifecycle import Lifecycle
+from deploy.service.operations import Operations
 from deploy.service.router import Router
 from deploy.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
-from deploy.service.supervisor import Supervisor
+from deploy.service.supervisor import Destinations, Supervisor
 from frontend.errors import SqlError
 from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import listen
@@ -51,29 +53,68 @@ logger = logging.getLogger(__name__)
 RENEWAL_CHECK_SECONDS = 86_400.0
 
 
-def run_service(settings: ServiceSettings, announce: Callable[[str], None], *, shows_secret: bool) -> None:
+class Fleet(Protocol):
+    """A host's part in a fleet (`deploy.fleet.host`). It calls `on_regions` when `calls.regions` has changed."""
+
+    calls: Calls
+    destinations: Destinations
+    on_regions: Callable[[], None]
+
+    async def join(self) -> None:
+        """Wait until the host can serve clients."""
+
+    def leave(self) -> None:
+        """Tell the other hosts that this one is stopping."""
+
+    async def close(self) -> None:
+        """End all work, after the clusters have stopped."""
+
+
+FleetFactory = Callable[[ServiceSettings, ClusterStore, Supervisor, Lifecycle, list[socket.socket]], Fleet]
+
+
+def prepare_directory(settings: ServiceSettings) -> None:
+    """Check the settings and create the service's directory. Raise ConfigError or OSError."""
+    settings.cluster_config()  # reports invalid settings before anything is changed
+    os.umask(0o077)
+    settings.directory.mkdir(0o700, parents=True, exist_ok=True)
+    if (settings.directory / "journal").exists():
+        raise ConfigError(f"data_directory {settings.directory} belongs to a single node; the service needs its own")
+
+
+def run_service(
+    settings: ServiceSettings,
+    announce: Callable[[str], None],
+    *,
+    shows_secret: bool,
+    fleet_of: FleetFactory | None = None,
+) -> None:
     """Run the service in this process until SIGTERM or SIGINT, and then drain it.
 
     Args:
         announce: Receives the start-up message once clients can connect.
         shows_secret: Include the secret of the access key in that message.
+        fleet_of: Makes the service a host of a fleet.
 
     Raises:
         BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
     """
-    settings.cluster_config()  # reports invalid settings before anything is changed
+    if fleet_of is None and (settings.fleet_seeds or settings.fleet_key_file.exists()):
+        raise ConfigError(f"{settings.directory} belongs to a fleet: set fleet_host, or start it with its --regions")
+    prepare_directory(settings)
     system.raise_file_limit()
-    os.umask(0o077)
     logs.configure(settings.log_level, settings.log_format)
-    settings.directory.mkdir(0o700, parents=True, exist_ok=True)
-    if (settings.directory / "journal").exists():
-        raise ConfigError(f"data_directory {settings.directory} belongs to a single node; the service needs its own")
     with lock(settings.directory), contextlib.closing(ForkServer()) as forks:
-        asyncio.run(_serve(settings, forks, announce, shows_secret=shows_secret))
+        asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
 
 
 async def _serve(
-    settings: ServiceSettings, forks: ForkServer, announce: Callable[[str], None], *, shows_secret: bool
+    settings: ServiceSettings,
+    forks: ForkServer,
+    fleet_of: FleetFactory | None,
+    announce: Callable[[str], None],
+    *,
+    shows_secret: bool,
 ) -> None:
     loop, notifier = asyncio.get_running_loop(), sdnotify.SystemdNotifier()
     stop, reload = asyncio.Event(), asyncio.Event()
@@ -95,21 +136,44 @@ async def _serve(
         store = ClusterStore(settings)
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
-        router = Router(settings, supervisor, load_server_tls(files.certificate_file, files.key_file))
+        lifecycle, fleet = Lifecycle(store, supervisor), None
+        if fleet_of is not None:
+            fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
+            fleet = fleet_of(settings, store, supervisor, lifecycle, fleet_sockets)
+            closing.push_async_callback(fleet.close)
+        calls = fleet.calls if fleet is not None else Operations(settings, store, lifecycle)
+        destinations = fleet.destinations if fleet is not None else supervisor
+        router = Router(settings, destinations, load_server_tls(files.certificate_file, files.key_file))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
-        tasks = [spawn(router.run(pg_sockets))]
+        joined = spawn(fleet.join() if fleet is not None else asyncio.sleep(0))
+
+        async def route() -> None:
+            await joined
+            await router.run(pg_sockets)
+
+        tasks = [spawn(route()), spawn(stop.wait())]
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
+        closing.push_async_callback(lifecycle.stop)
+        for cluster in store.all():  # resumes interrupted copies and deletions
+            lifecycle.follow(None, cluster)
+        if fleet is not None:
+            closing.callback(fleet.leave)
+            await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
+            if stop.is_set():
+                return
+            fleet.on_regions = reload.set
+            reload.set()
         path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
         closing.callback((await asyncio.start_unix_server(partial(_hold, supervisor), path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        api = await closing.enter_async_context(serve_api(settings, store, supervisor, api_sockets, router.tls))
-        tasks.append(spawn(_renew(settings, reload, router, supervisor, api)))
+        api = await closing.enter_async_context(serve_api(settings, calls, destinations, api_sockets, router.tls))
+        tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         message = _publish(settings, files, shows_secret=shows_secret)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
         announce(message)
-        ended, _ = await asyncio.wait([*tasks, spawn(stop.wait())], return_when=asyncio.FIRST_COMPLETED)
+        ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         notifier.notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
 
@@ -126,11 +190,16 @@ async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncE
 
 def _api_name(settings: ServiceSettings) -> str:
     """Return the host in the API's URL. A wildcard address has no name of its own, so it gets one in the zone."""
-    return f"api.{settings.zone}" if settings.api_host in ("", "0.0.0.0", "::") else settings.api_host
+    is_unnamed = settings.api_host in ("", "0.0.0.0", "::") or (settings.fleet_host and settings.api_uses_tls)
+    return f"api.{settings.zone}" if is_unnamed else settings.api_host
 
 
-def _certificates(settings: ServiceSettings) -> LocalTls:
+def _certificates(settings: ServiceSettings, regions: Collection[str] = ()) -> LocalTls:
     """Create or renew the server certificate. A change of its names replaces the CA, so it has as few as possible."""
+    if settings.fleet_host:  # all hosts have the same CA, for the whole domain
+        names = [f"*.dsql.{region}.{settings.domain}" for region in {settings.region, *regions}]
+        shared = (derive_secret(settings.read_fleet_key(), "clients"), settings.domain)
+        return ensure_local_tls(settings.tls_directory, names, shared)
     name = _api_name(settings)
     has_own_name = settings.api_uses_tls and name.partition(".")[2] != settings.zone
     return ensure_local_tls(settings.tls_directory, [f"*.{settings.zone}", *([name] if has_own_name else [])])
@@ -138,6 +207,7 @@ def _certificates(settings: ServiceSettings) -> LocalTls:
 
 async def _renew(
     settings: ServiceSettings,
+    calls: Calls,
     reload: asyncio.Event,
     router: Router,
     supervisor: Supervisor,
@@ -149,7 +219,7 @@ async def _renew(
             await asyncio.wait_for(reload.wait(), RENEWAL_CHECK_SECONDS)
         reload.clear()
         try:
-            files = _certificates(settings)
+            files = _certificates(settings, calls.regions)
             router.tls = api.tls = load_server_tls(files.certificate_file, files.key_file)
         except (BorealError, OSError) as error:
             logger.error("could not renew the certificates: %s", error)

@@ -14,6 +14,7 @@ from deploy.logs import LogFormat
 
 ACCESS_KEYS_NAME = "access-keys.json"
 ADDRESSES_NAME = "addresses.json"
+FLEET_KEY_NAME = "fleet.key"
 
 CLUSTER_DEFAULTS: dict[str, Any] = {
     "cache_bytes": 32 << 20,
@@ -90,6 +91,15 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         kms_keys_allowed: The keys that CreateCluster may name, as patterns in which `*` matches anything and
             `{account}` stands for the caller's account. The service uses them with its own credentials.
         audit_bytes_max: Maximum size of the audit log's files together. The oldest entries are removed first.
+        idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
+        fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.
+            They cannot be changed later. An empty `fleet_host` means that the service is not part of a fleet.
+        fleet_seeds: ADDRESS:PORT of some hosts of the fleet, through which this one joins it.
+        availability_zone: Hosts of one zone may fail together, so a cluster's members are put in different zones.
+            Empty means that this host is a zone of its own.
+        region_sets: The lists of regions that a multi-region cluster may combine, including its witness. Empty allows
+            any. Only the TOML file can set them.
+        host_lost_seconds: The members on a host that has been silent for this long are replaced on other hosts.
     """
 
     data_directory: str = "./boreal-service"
@@ -112,6 +122,13 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     kms_key: str = ""
     kms_keys_allowed: tuple[str, ...] = ()
     audit_bytes_max: Annotated[int, Meta(ge=1 << 20)] = 256 << 20
+    idle_status_seconds: Duration = 86_400.0
+    fleet_host: Annotated[str, Meta(pattern=r"^(?!0\.0\.0\.0\Z|::\Z)[A-Za-z0-9.:-]*\Z", max_length=253)] = ""
+    fleet_port: Annotated[int, Meta(ge=1, le=65535)] = 7400
+    fleet_seeds: tuple[Annotated[str, Meta(pattern=r"^[][A-Za-z0-9.:-]+:[0-9]{1,5}\Z")], ...] = ()
+    availability_zone: Annotated[str, Meta(max_length=64)] = ""
+    region_sets: tuple[tuple[str, ...], ...] = ()
+    host_lost_seconds: Annotated[float, Meta(ge=1)] = 600.0
 
     @property
     def directory(self) -> Path:
@@ -122,6 +139,22 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     def access_keys_file(self) -> Path:
         """Return the path of the file with the access keys of all accounts."""
         return self.directory / ACCESS_KEYS_NAME
+
+    @property
+    def fleet_key_file(self) -> Path:
+        """Return the path of the secret that all hosts of a fleet share, and from which they derive their CAs."""
+        return self.directory / FLEET_KEY_NAME
+
+    def read_fleet_key(self) -> bytes:
+        """Return the fleet's secret. Raise ConfigError if it is missing or damaged."""
+        try:
+            if len(key := bytes.fromhex(self.fleet_key_file.read_text())) != 32:
+                raise ValueError("it must have 64 hexadecimal digits")
+        except (OSError, ValueError) as error:
+            refusal = ConfigError(f"could not read {self.fleet_key_file}: {error}")
+            refusal.next_step = "Copy it from another host of the fleet, or create a fleet with `boreal fleet init`."
+            raise refusal from error
+        return key
 
     @property
     def tls_directory(self) -> Path:
@@ -158,6 +191,6 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         """Return the host name of a cluster."""
         return f"{identifier}.{self.zone}"
 
-    def cluster_arn(self, account: str, identifier: str) -> str:
-        """Return the ARN of an account's cluster."""
-        return f"arn:aws:dsql:{self.region}:{account}:cluster/{identifier}"
+    def cluster_arn(self, account: str, identifier: str, region: str = "") -> str:
+        """Return the ARN of an account's cluster, by default in this service's region."""
+        return f"arn:aws:dsql:{region or self.region}:{account}:cluster/{identifier}"

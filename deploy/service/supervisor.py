@@ -22,6 +22,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from deploy.service.channel import Cancel, Client, Demand, PeerSocket, Reload, Sleep, Start, Status, Wake
 from deploy.service.clusters import Cluster, ClusterStore
@@ -92,6 +93,19 @@ class _Cluster:
         for waiter in self.waiters:
             if not waiter.done():
                 waiter.set_result(error)
+
+
+class Destinations(Protocol):
+    """Takes clients to their clusters. `Supervisor` describes the methods, and a fleet extends them to other hosts."""
+
+    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+        """Pass a client to a cluster if that needs no waiting."""
+
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+        """Pass a client to a cluster."""
+
+    def cancel(self, process_id: int, secret: int) -> None:
+        """Pass on a CancelRequest."""
 
 
 class Supervisor:
@@ -215,6 +229,11 @@ class Supervisor:
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier])
 
+    async def restart(self, identifier: str) -> None:
+        """Drain and stop the node's process, if it has one, so that the next has the settings of its current record."""
+        if identifier in self._clusters:
+            await self._stop(self._clusters[identifier])
+
     async def close(self) -> None:
         """Refuse the clients that are waiting, and drain and stop all clusters."""
         self._is_closed = True
@@ -228,11 +247,8 @@ class Supervisor:
         if self._is_closed:
             return _cannot_connect("the service is shutting down", "Try again later.")
         if record is None or record is self._removed.get(identifier):
-            hint = f"The host name must be the endpoint of a cluster: {self._settings.endpoint('ID')}."
-            return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
-        if record.status != "ACTIVE":
-            return SqlError("08004", f"unable to accept connection, the cluster's status is {record.status}")
-        return None
+            return not_active(self._settings, None)
+        return None if record.takes_clients else not_active(self._settings, record)
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
         while cluster.process is None or cluster.process.phase != "serving":
@@ -406,6 +422,14 @@ class Supervisor:
         if (process := cluster.process) is not None:
             process.stop(SILENT_SECONDS_MAX)
             await asyncio.shield(process.following)
+
+
+def not_active(settings: ServiceSettings, record: Cluster | None) -> SqlError:
+    """Return the error for a client of a cluster that does not exist or takes no clients."""
+    if record is None:
+        hint = f"The host name must be the endpoint of a cluster: {settings.endpoint('ID')}."
+        return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
+    return SqlError("08004", f"unable to accept connection, the cluster's status is {record.status}")
 
 
 def _cannot_connect(reason: str, hint: str) -> SqlError:

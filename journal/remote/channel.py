@@ -301,7 +301,7 @@ class Endpoint:
 
     async def listen(self, host: str, port: int) -> Listening:
         """Accept channels on a port of their own. Raises OSError if it is in use."""
-        self._listening = await self.environment.network.listen(self._admit, host, port, self._server_tls)
+        self._listening = await self.environment.network.listen(self.admit, host, port, self._server_tls)
         return self._listening
 
     async def close(self) -> None:
@@ -320,7 +320,8 @@ class Endpoint:
         task.add_done_callback(lambda _: self.channels.pop(channel))
         return channel
 
-    async def _admit(self, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+    async def admit(self, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+        """Check the hello of an accepted connection, and serve it until it ends."""
         try:
             hello = await read_hello(reader)
             refusal = hello_refusal(hello, self.cluster, (CHANNEL,), writer if self._server_tls is not None else None)

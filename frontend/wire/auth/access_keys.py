@@ -176,6 +176,13 @@ class AccessKeys:
                 keys[key_id] = msgspec.structs.replace(keys[key_id], secret="", revoked_at=int(time.time()))
         return keys[key_id]
 
+    def merge(self, others: Sequence[AccessKey]) -> None:
+        """Add or replace keys durably, but never undo a revocation. Raise OSError if the file cannot be written."""
+        with self._changing() as keys:
+            for key in sorted(others, key=lambda each: each.created_at):
+                if key.id not in keys or keys[key.id].revoked_at is None:
+                    keys[key.id] = key
+
     def _read(self) -> dict[str, AccessKey]:
         try:
             content = self.path.read_bytes()

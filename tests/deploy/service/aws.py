@@ -29,14 +29,15 @@ _SESSION = boto3.Session()
 class Service:
     """A service in the folder `service` of a directory. Its log goes to standard error."""
 
-    def __init__(self, directory: Path, **settings: object) -> None:
+    def __init__(self, directory: Path, *flags: str, **settings: object) -> None:
         self.directory = directory / "service"
         settings = {"data_directory": self.directory, "pg_port": 0, "api_port": 0, "log_level": "warning", **settings}
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "deploy.cli", "serve"],
+            [sys.executable, "-m", "deploy.cli", "serve", *flags],
             env=foreign_environment() | {f"BOREAL_{name.upper()}": str(value) for name, value in settings.items()},
             stdout=subprocess.PIPE,
         )
+        self.pid = self._process.pid
         assert self._process.stdout is not None
         assert b"ready" in self._process.stdout.readline()
         self.addresses = msgspec.json.decode((self.directory / ADDRESSES_NAME).read_bytes(), type=Addresses)

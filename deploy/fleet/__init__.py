@@ -1,0 +1,1 @@
+"""Many hosts of `boreal serve` as one service, whose clusters are replicated. DESIGN.md explains how."""

@@ -1,0 +1,206 @@
+"""Reads and changes the control state, which the system cluster stores.
+
+    any host ──COMMIT(base version, rows)──▶ a host with a member of the system cluster ──SQL──▶ that member
+    any host ──ROWS──▶ any host whose presence shows a later version
+
+A commit succeeds only if there has been none since its base version, so decisions on all hosts are serializable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TypeVar
+
+from pg8000.exceptions import DatabaseError, InterfaceError
+from pg8000.native import Connection
+
+from deploy.admin.api import read_control_file
+from deploy.fleet.links import Links, Unavailable
+from deploy.fleet.state import PAGE_ROWS, Changes, Row, State
+from deploy.fleet.tasks import Tasks
+from deploy.service.clusters import SYSTEM
+from journal.remote.channel import Kind
+
+REFRESH_SECONDS_MAX = 10.0
+"""How long a host looks for a member of the system cluster that has a quorum."""
+SQL_SECONDS_MAX = 15.0
+TRANSACTION_SECONDS_MAX = 40.0
+SPREAD_SECONDS_MAX = 6.0
+"""How long a change waits for the other hosts. It exceeds the time after which a silent host is disconnected."""
+_PAUSE_SECONDS = 0.1
+
+_COMMIT = Kind[tuple[int, list[Row]], tuple[bool, int]]("commit")
+"""(base version, rows) gives (whether they were committed, the current version). Without rows it only reads."""
+_ROWS = Kind[tuple[int, str], list[Row]]("rows")
+
+Result = TypeVar("Result")
+
+
+class Conflict(Exception):
+    """The state has changed since a transaction read it."""
+
+
+class _NotSeeded(Exception):
+    """The system cluster has no tables yet."""
+
+
+class Control:
+    """Keeps this host's copy of the state current, and commits its changes.
+
+    Args:
+        system_data: The data directory of this host's member of the system cluster, if it has one.
+
+    Attributes:
+        on_rows: Callbacks that get the rows that have been applied to the copy.
+    """
+
+    def __init__(self, state: State, links: Links, tasks: Tasks, system_data: Path) -> None:
+        self.state = state
+        self.on_rows: list[Callable[[Sequence[Row]], None]] = []
+        self._links = links
+        self._tasks = tasks
+        self._system_data = system_data
+        self._sql_threads = ThreadPoolExecutor(4)
+        self._applying, self._writing = asyncio.Lock(), asyncio.Lock()
+        self._server = links.name
+        self._base = 0
+        links.serve(_COMMIT, self._serve_commit)
+        links.serve(_ROWS, lambda cursor: state.rows_after(*cursor))
+        links.on_change.append(tasks.repeat("copy the fleet's state", self._follow))
+
+    async def refresh(self) -> None:
+        """Bring the copy up to every commit that has been acknowledged. Raise Unavailable if there is no quorum."""
+        reason = "none of its hosts is connected"
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(REFRESH_SECONDS_MAX):
+                while True:
+                    system = self.state.placements.get(SYSTEM)
+                    hosts = [node.host for node in system.nodes if node.state != "joining"] if system else []
+                    for host in sorted(filter(self._links.is_up, hosts), key=lambda each: each != self._server):
+                        try:
+                            await self._fetch(host, (await self._links.call(host, _COMMIT, (0, [])))[1])
+                        except Unavailable as error:
+                            reason = str(error)
+                        else:
+                            self._server = host
+                            return
+                    await asyncio.sleep(_PAUSE_SECONDS)
+        raise Unavailable(f"the fleet's system cluster is unavailable: {reason}")
+
+    async def transact(self, work: Callable[[], Awaitable[Result]]) -> Result:
+        """Run `work` on a current copy, and again whenever its one call of `commit` conflicts.
+
+        Raises:
+            Unavailable: The system cluster has no quorum or is too busy. The change may have been committed.
+        """
+        deadline = time.monotonic() + TRANSACTION_SECONDS_MAX
+        async with self._writing:
+            while time.monotonic() < deadline:
+                await self.refresh()
+                self._base = self.state.version
+                with contextlib.suppress(Conflict):
+                    return await work()
+                await asyncio.sleep(random.uniform(0, _PAUSE_SECONDS))
+        raise Unavailable("too many changes are waiting for the fleet's system cluster")
+
+    async def commit(self, changes: Changes) -> None:
+        """Commit the changes of the function that `transact` is running, and apply them to the copy."""
+        if changes:
+            host, rows = self._server, self.state.encode(self._base + 1, changes)
+            if not (await self._links.call(host, _COMMIT, (self._base, rows)))[0]:
+                raise Conflict
+            await self._apply(rows)
+
+    async def change(self, decide: Callable[[], Changes]) -> None:
+        """Commit what `decide` returns for a current copy, unless it finds nothing to do in the present copy."""
+        if decide():
+            await self.transact(lambda: self.commit(decide()))
+
+    async def spread(self) -> list[str]:
+        """Wait until the connected hosts have put this copy's version into effect. Return the hosts that have not."""
+        version, present = self.state.version, self._links.present
+
+        def behind() -> list[str]:
+            return [name for name in self.state.hosts if name not in present or present[name].applied_version < version]
+
+        await self._links.wait_until(lambda: present.keys().isdisjoint(behind()), SPREAD_SECONDS_MAX)
+        return behind()
+
+    async def _follow(self) -> None:
+        newest = max(self._links.present.values(), key=lambda each: each.version)
+        await self._fetch(newest.name, newest.version)
+
+    async def _fetch(self, host: str, version: int) -> None:
+        if version > self.state.version:
+            # A row that changes meanwhile moves to the end, so the pages add up to the state as of the last one.
+            rows = page = await self._links.call(host, _ROWS, (self.state.version + 1, ""))
+            while len(page) == PAGE_ROWS:
+                page = await self._links.call(host, _ROWS, (page[-1].version, page[-1].key))
+                rows = rows + page
+            await self._apply(rows)
+
+    async def _apply(self, rows: list[Row]) -> None:
+        async def apply() -> None:
+            async with self._applying:
+                if newer := [row for row in rows if row.version > self.state.version]:
+                    await self.state.apply(newer)
+                    for callback in self.on_rows:
+                        callback(newer)
+                    self._links.announce(version=self.state.version)
+
+        # A caller's timeout must not leave the file ahead of the memory.
+        await asyncio.shield(self._tasks.spawn(apply()))
+
+    async def _serve_commit(self, request: tuple[int, list[Row]]) -> tuple[bool, int]:
+        def run(seed: list[Row]) -> Awaitable[tuple[bool, list[Row]]]:
+            work = self._sql_threads.submit(_run_sql, self._system_data, seed, *request, self.state.version)
+            return asyncio.wait_for(asyncio.wrap_future(work), SQL_SECONDS_MAX)
+
+        try:
+            is_committed, rows = await run([])
+        except _NotSeeded:
+            is_committed, rows = await run(await self.state.rows_after(0, "", -1))
+        await self._apply(rows)
+        return is_committed, self.state.version
+
+
+def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], known: int) -> tuple[bool, list[Row]]:
+    """Commit rows if the version is `base`. Return whether it was, and all rows that are later than `known`."""
+    control = read_control_file(data)
+    if not control.pg_port:
+        raise Unavailable("its member is waiting for a quorum")
+    path = f"{control.pg_host}/.s.PGSQL.{control.pg_port}"
+    try:
+        with Connection("postgres", unix_sock=path, timeout=SQL_SECONDS_MAX, ssl_context=False) as connection:
+            connection.run("BEGIN")
+            if seed:
+                connection.run("CREATE TABLE records (version bigint, key text PRIMARY KEY, body text)")
+                connection.run("CREATE INDEX ON records (version)")
+                connection.run(f"CREATE TABLE head AS SELECT {seed[-1].version:d}::bigint AS version")
+            # All writers update this row, so only one of several with the same base can commit.
+            advance = f"UPDATE head SET version = version + 1 WHERE version = {base:d} RETURNING 1"
+            is_committed = bool(rows and connection.run(advance))
+            for row in seed + (rows if is_committed else []):
+                connection.run(
+                    "INSERT INTO records VALUES (:version, :key, :body) "
+                    "ON CONFLICT (key) DO UPDATE SET version = excluded.version, body = excluded.body",
+                    **row._asdict(),
+                )
+            later = connection.run(f"SELECT * FROM records WHERE version > {known:d} ORDER BY version")
+            connection.run("COMMIT")
+            return is_committed, [Row(*each) for each in later]
+    except DatabaseError as error:
+        fields = error.args[0]
+        if fields["C"] == "42P01":
+            raise _NotSeeded from error
+        if fields["C"] == "40001" and rows:
+            return False, []
+        raise Unavailable(fields["M"]) from error
+    except InterfaceError as error:
+        raise Unavailable("its member does not respond") from error

@@ -1,0 +1,217 @@
+"""The composition root of a host's part in its fleet."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+import socket
+from collections.abc import Callable, Collection, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from deploy.admin.api import ControlError, fetch_node_state
+from deploy.config import ConfigError
+from deploy.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
+from deploy.fleet.control import Control
+from deploy.fleet.identity import LINK, RELAY, host_contexts, own_host
+from deploy.fleet.links import Links, Presence, Unavailable
+from deploy.fleet.nodes import LocalNodes
+from deploy.fleet.port import FleetPort
+from deploy.fleet.registry import MEMBERS, Registry
+from deploy.fleet.relay import Relay
+from deploy.fleet.repair import Repair
+from deploy.fleet.state import Changes, Host, State
+from deploy.fleet.tasks import Tasks
+from deploy.service.api import Calls
+from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore
+from deploy.service.lifecycle import Lifecycle
+from deploy.service.settings import ServiceSettings
+from deploy.service.supervisor import Destinations, Supervisor
+from journal.remote.channel import Kind
+
+logger = logging.getLogger(__name__)
+
+PUBLISH_SECONDS = 1.0
+CATCH_UP_SECONDS_MAX = 3.0
+"""How long a host that restarts looks for revocations that it has missed before it serves clients."""
+FREE_BYTES_MIN = 256 << 20
+"""A host with less free space gets no new nodes."""
+_LISTED_MAX = 3
+_IS_READY = Kind[bool, bool]("is ready")
+
+
+class FleetHost:
+    """Implements `deploy.service.server.Fleet`. The constructor raises ConfigError if the host cannot join.
+
+    Args:
+        host_count: If given, `join` also waits for this many hosts, and until the system cluster is replicated.
+    """
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        lifecycle: Lifecycle,
+        sockets: Sequence[socket.socket],
+        host_count: int = 0,
+    ) -> None:
+        self.on_regions: Callable[[], None] = lambda: None
+        self._regions: Collection[str] = ()
+        self._host_count = host_count
+        self._settings = settings
+        self._store = store
+        key = settings.read_fleet_key()
+        state = self._state = State(settings.directory, key)
+        if not (state.version or settings.fleet_seeds):
+            refusal = ConfigError("this host has not joined its fleet yet, and fleet_seeds is empty")
+            refusal.next_step = (
+                "Set fleet_seeds to the ADDRESS:PORT of a host of the fleet, or run `boreal fleet init`."
+            )
+            raise refusal
+        own = self._own = own_host(settings)
+        contexts, tasks = host_contexts(settings.directory, key), Tasks()
+        self._tasks = tasks
+        shared = f"domain {settings.domain} and profile {settings.profile}"
+        links = self._links = Links(Presence(own.name, (own.address, own.port), shared, state.version), contexts, tasks)
+        control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
+        self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
+        self._repair = Repair(settings, control, links, tasks, store, supervisor)
+        self.calls: Calls = Registry(settings, control, links, store)
+        relay = Relay(settings, state, links, tasks, store, supervisor, contexts[1])
+        self.destinations: Destinations = relay
+        handlers = {LINK: links.endpoint.admit, RELAY: relay.serve}
+        port = FleetPort(contexts[0], handlers, self._nodes.find, supervisor, tasks)
+        for each in sockets:
+            tasks.spawn(port.accept(each))
+        links.serve(STATUS, self._status)
+        links.serve(DRAIN, self._drain)
+        links.serve(PUBLISH, self._publish_now)
+        links.serve(_IS_READY, self._is_ready)
+        self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
+        control.on_rows.append(lambda _: self._connect())
+        self._connect()
+
+    async def join(self) -> None:
+        """Return when the fleet knows this host, and the host has what the connected hosts know."""
+        links, state, name = self._links, self._state, self._own.name
+
+        def is_current() -> bool:
+            newest = max(each.version for each in links.present.values())
+            return name in state.hosts and links.present[name].applied_version >= newest
+
+        await links.wait_until(lambda: len(links.present) >= min(len(state.hosts), 2), CATCH_UP_SECONDS_MAX)
+        while not await links.wait_until(is_current, CATCH_UP_SECONDS_MAX) and name not in state.hosts:
+            reason = "its system cluster has not answered" if len(links.present) > 1 else links.problem
+            logger.warning("waiting to join the fleet: %s", reason or "no seed has answered")
+
+        def is_complete() -> bool:
+            member_count = sum(node.state == "member" for node in state.placements[SYSTEM].nodes)
+            return sum(map(links.is_up, state.hosts)) >= self._host_count and member_count >= MEMBERS
+
+        while self._host_count and not await links.wait_until(is_complete, 10 * CATCH_UP_SECONDS_MAX):
+            logger.warning("waiting for the other hosts, of which %d are connected", len(links.present) - 1)
+
+    def leave(self) -> None:
+        """Tell the other hosts to send no more clients."""
+        self._links.announce(is_stopping=True)
+
+    async def close(self) -> None:
+        """End all connections and background work."""
+        await self._links.endpoint.close()
+        await self._tasks.close()
+        self._state.close()
+
+    def _connect(self) -> None:
+        seeds = [seed.rpartition(":") for seed in self._settings.fleet_seeds]
+        addresses = {(address.strip("[]"), int(port)) for address, _, port in seeds}
+        self._links.connect_to(addresses | {(host.address, host.port) for host in self._state.hosts.values()})
+        self._publish_soon()
+        if self._regions != self.calls.regions:
+            self._regions = self.calls.regions
+            self.on_regions()
+
+    def _changes(self) -> Changes:
+        known = self._state.hosts.get(self._own.name)
+        own = replace(self._own, is_draining=known is not None and known.is_draining)
+        changes = self._nodes.contributions() | self._repair.forgotten()
+        if own != known:
+            changes["host", own.name] = own
+        return changes
+
+    async def _publish(self) -> None:
+        self._links.announce(has_space=shutil.disk_usage(self._settings.directory).free >= FREE_BYTES_MIN)
+        if self._state.version:
+            await self._control.change(self._changes)
+
+    async def _publish_now(self, _: bool) -> list[str]:
+        await self._publish()
+        return await self._control.spread()
+
+    async def _drain(self, request: tuple[str, bool]) -> bool:
+        name, is_draining = request
+
+        async def work() -> None:
+            found = [each for each in self._state.hosts.values() if name in (each.name, f"{each.address}:{each.port}")]
+            if len(found) != 1:
+                raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {name}")
+            await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
+
+        await self._control.transact(work)
+        return True
+
+    async def _is_ready(self, _: bool) -> bool:
+        """Check whether all nodes on this host that should run have a quorum and have caught up."""
+        for identifier in self._nodes.held:
+            try:
+                picture = await asyncio.to_thread(fetch_node_state, self._store.directory(identifier) / DATA_NAME)
+                is_ready = msgspec.json.decode(picture)["status"]["ready"]
+            except ControlError:
+                is_ready = False
+            if not is_ready and identifier in self._nodes.held:
+                return False
+        return True
+
+    async def _host_status(self, host: Host) -> HostStatus:
+        status = HostStatus(host, "up", self._state.node_counts[host.name])
+        try:
+            is_ready = await self._links.call(host.name, _IS_READY, True)
+        except Unavailable:
+            is_ready = False
+        if (presence := self._links.present.get(host.name)) is None:
+            status.state = "lost" if host.name in self._repair.lost else "silent"
+        elif presence.is_stopping or not is_ready:
+            status.state = "stopping" if presence.is_stopping else "starting"
+        elif not presence.has_space or status.node_count >= host.nodes_max:
+            status.state = "full"
+        return status
+
+    async def _status(self, _: bool) -> FleetStatus:
+        state, links, problems = self._state, self._links, []
+        try:
+            await self._control.refresh()
+        except Unavailable as error:
+            problems.append(str(error))
+        ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
+        hosts = await asyncio.gather(*map(self._host_status, ordered))
+        problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state != "up"]
+        if self._repair.is_paused:
+            problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
+        degraded, moving = [], []
+        for key, placement in state.placements.items():
+            if key != SYSTEM and not state.clusters[key].takes_clients:
+                continue
+            if sum(node.state == "member" and links.is_up(node.host) for node in placement.nodes) < len(
+                placement.slots
+            ):
+                degraded.append(key)
+            elif any(node.state != "member" or state.hosts[node.host].is_draining for node in placement.nodes):
+                moving.append(key)
+        for keys, what in ((degraded, "fewer than three members are up"), (moving, "members have yet to move")):
+            if keys:
+                more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
+                problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")
+        awake = sorted({key for presence in links.present.values() for key in presence.demanded})
+        return FleetStatus(hosts, list(state.placements.values()), awake, problems)

@@ -1,0 +1,89 @@
+"""What makes a directory a host of a fleet: the fleet's key, the host's name, and the first state of a new fleet."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import ssl
+import tempfile
+import time
+from pathlib import Path
+
+import msgspec
+
+from deploy import VERSION
+from deploy.certificates import derive_secret, issue_derived, peer_contexts
+from deploy.config import ConfigError
+from deploy.fleet.state import GENERATION_SHIFT, Changes, Host, Node, Placement, Slot, State
+from deploy.service.clusters import SYSTEM
+from deploy.service.settings import ServiceSettings
+from frontend.wire.auth.access_keys import AccessKeys
+from journal.durable_files import replace_file
+
+HOST_FILE_NAME = "host.json"
+LINK, RELAY = "host", "relay"
+"""The TLS server names under which a host itself is reached on its fleet port."""
+
+
+def own_host(settings: ServiceSettings) -> Host:
+    """Return this host's record, and give it a name if it has none. Raise ConfigError if it has moved."""
+    file = settings.directory / HOST_FILE_NAME
+    earlier = read_host(settings.directory) if file.exists() else None
+    host = Host(
+        name=earlier.name if earlier is not None else f"h-{secrets.token_hex(5)}",
+        region=settings.region,
+        zone=settings.availability_zone or f"{settings.fleet_host}:{settings.fleet_port}",
+        address=settings.fleet_host,
+        port=settings.fleet_port,
+        release=VERSION,
+        nodes_max=settings.clusters_max,
+        region_sets=settings.region_sets,
+    )
+    if earlier is None:
+        replace_file(file, msgspec.json.encode(host))
+    elif (earlier.region, earlier.address, earlier.port) != (host.region, host.address, host.port):
+        refusal = ConfigError(
+            f"this directory belongs to the host {earlier.address}:{earlier.port} in {earlier.region}"
+        )
+        refusal.next_step = "Restore region, fleet_host and fleet_port, or join as a new host with an empty directory."
+        raise refusal
+    return host
+
+
+def read_host(directory: Path) -> Host:
+    """Return the name, region and address of the host in a directory. Raise ConfigError if there is none."""
+    try:
+        return msgspec.json.decode((directory / HOST_FILE_NAME).read_bytes(), type=Host)
+    except (OSError, ValueError) as error:
+        refusal = ConfigError(f"{directory} is not the directory of a fleet's host: {error}")
+        refusal.next_step = "Name the directory of `boreal serve` with --data."
+        raise refusal from error
+
+
+def host_contexts(directory: Path, fleet_key: bytes) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """Return the (server, client) contexts for mutual TLS between hosts. No node's certificate is valid for them."""
+    with tempfile.NamedTemporaryFile("w", dir=directory) as file:
+        authority, identity = issue_derived(derive_secret(fleet_key, "hosts"), [LINK, RELAY])
+        file.write(identity + authority)
+        file.flush()
+        return peer_contexts(file.name, file.name, file.name)
+
+
+async def found(settings: ServiceSettings) -> None:
+    """Make this host the only member of a new system cluster, which starts from the host's copy of the state.
+
+    That creates a fleet, or recovers one whose system cluster is lost. The caller must hold the directory's lock.
+    """
+    if not settings.fleet_key_file.exists():
+        replace_file(settings.fleet_key_file, secrets.token_hex(32).encode() + b"\n")
+    if not (keys := AccessKeys(settings.access_keys_file)).all():
+        keys.create("admin")
+    host, slot = own_host(settings), Slot("", "full", SYSTEM)
+    with contextlib.closing(State(settings.directory, settings.read_fleet_key())) as state:
+        generation = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1)
+        system = Placement(f"{SYSTEM}{generation}", (slot,) * 3, (Node(1, host.name, slot, is_founder=True),), 1)
+        changes: Changes = {("host", host.name): host, ("placement", SYSTEM): system}
+        changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
+        version = generation << GENERATION_SHIFT
+        kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1)]
+        await state.apply(kept + state.encode(version, changes))

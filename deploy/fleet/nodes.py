@@ -1,0 +1,201 @@
+"""Keeps this host's records and access keys equal to its share of the control state.
+
+Logins and waking read only these files, so they work while the system cluster has no quorum.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from deploy.certificates import derive_secret, issue_derived
+from deploy.config import MemberSetting
+from deploy.fleet.control import Control
+from deploy.fleet.links import Links
+from deploy.fleet.placement import with_node
+from deploy.fleet.registry import MEMBERS
+from deploy.fleet.state import Changes, Host, Node, Placement, Row, Slot
+from deploy.fleet.tasks import EXPECTED, Tasks
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership
+from deploy.service.lifecycle import Lifecycle
+from deploy.service.settings import ServiceSettings
+from deploy.service.supervisor import Supervisor
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
+
+logger = logging.getLogger(__name__)
+
+ADOPTIONS_MAX = 50
+"""How many clusters of a service that joins are entered in one transaction."""
+
+
+def member_setting(placement: Placement, node: Node, host: Host) -> MemberSetting:
+    """Return a node's name and address. The first node has the default name, so a single node can become it."""
+    address = f"{placement.journal}-{node.number}@{host.address}"
+    return MemberSetting(f"node-{node.number}", address, host.port, node.slot.role == "witness")
+
+
+class LocalNodes:
+    """The nodes on this host: their records, and the holds that other hosts have on them."""
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        control: Control,
+        links: Links,
+        tasks: Tasks,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        lifecycle: Lifecycle,
+    ) -> None:
+        self.held: frozenset[str] = frozenset()
+        self._settings = settings
+        self._fleet_key = settings.read_fleet_key()
+        self._state = control.state
+        self._links = links
+        self._store = store
+        self._supervisor = supervisor
+        self._lifecycle = lifecycle
+        self._keys = AccessKeys(settings.access_keys_file)
+        self._identifiers: dict[str, set[str]] = {}  # by placement
+        for record in store.all():
+            self._identifiers.setdefault(record.placement, set()).add(record.identifier)
+        self._stale = {*self._state.placements, *self._identifiers} - {""}
+        self._are_keys_stale = True
+        self._wake = tasks.repeat("update this host's clusters", self._apply)
+        control.on_rows.append(self._on_rows)
+        links.on_change.append(self._hold)
+        supervisor.on_demand = self._announce_demand
+
+    def find(self, server_name: str) -> str | None:
+        """Return the identifier of the node that other nodes reach under a TLS server name."""
+        journal = server_name.rpartition("-")[0]
+        for identifier in self._identifiers.get(journal, (SYSTEM,)):
+            record = self._store.get(identifier)
+            if record and record.membership and record.membership.own.host.startswith(f"{server_name}@"):
+                return identifier
+        return None
+
+    def contributions(self) -> Changes:
+        """Return what only this host knows: changed access keys, and the clusters that it had before it joined."""
+        state, region = self._state, self._settings.region
+        changes: Changes = {
+            ("key", key.id): key
+            for key in self._keys.all()
+            if key.id not in state.keys or (key.revoked_at is not None and state.keys[key.id].revoked_at is None)
+        }
+        unplaced = self._identifiers.get("", set()).difference(state.clusters).difference(state.deleted)
+        records = [each for each in map(self._store.get, unplaced) if each and each.status in ("ACTIVE", "FAILED")]
+        for record in records[:ADOPTIONS_MAX]:
+            key, slot = record.identifier, Slot(region, "full", record.identifier)
+            changes["cluster", key] = replace(record, region=region, placement=key)
+            changes["placement", key] = with_node(
+                Placement(key, (slot,) * MEMBERS), self._links.name, slot, is_founder=True
+            )
+        return changes
+
+    def _announce_demand(self) -> None:
+        records = filter(None, map(self._store.get, self._supervisor.demanded))
+        self._links.announce(demanded=frozenset(record.placement for record in records) - {"", SYSTEM})
+
+    def _hold(self) -> None:
+        demanded = {SYSTEM}.union(*(presence.demanded for presence in self._links.present.values()))
+        self.held = frozenset(each for key in demanded for each in self._identifiers.get(key, ()))
+        self._supervisor.hold(self.held)
+
+    def _on_rows(self, rows: Sequence[Row]) -> None:
+        for row in rows:
+            table, _, name = row.key.partition("/")
+            if table == "placement":
+                self._stale.add(name)
+            elif table == "cluster" and name in self._state.clusters and self._state.clusters[name].placement:
+                self._stale.add(self._state.clusters[name].placement)
+            self._are_keys_stale |= table == "key"
+        self._wake()
+
+    async def _apply(self) -> None:
+        version = self._state.version
+        failure: Exception | None = None
+        if self._are_keys_stale:
+            self._are_keys_stale = False
+            try:
+                await asyncio.to_thread(AccessKeys(self._keys.path).merge, list(self._state.keys.values()))
+            except EXPECTED as error:
+                self._are_keys_stale, failure = True, error
+        for key in sorted(self._stale, key=lambda each: each != SYSTEM):
+            self._stale.remove(key)
+            try:
+                await self._apply_placement(key)
+            except Exception as error:  # on a full disk, a later deletion makes room
+                self._stale.add(key)
+                failure = error
+            self._hold()
+        if failure is not None:
+            raise failure
+        self._links.announce(applied_version=version)
+
+    async def _apply_placement(self, key: str) -> None:
+        state, store = self._state, self._store
+        if (placement := state.placements.get(key)) is None and key not in state.deleted:
+            logger.error("the fleet does not know cluster %s, whose files are kept in %s", key, store.directory(key))
+            return
+        nodes = [node for node in placement.nodes if node.host == self._links.name] if placement else []
+        wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
+        present = self._identifiers.setdefault(key, set())
+        for identifier in list(present):
+            old, new = store.get(identifier), wanted.get(identifier)
+            if old is not None and (new is None or _address(old) != _address(new)):
+                await self._lifecycle.discard(identifier)
+                present.remove(identifier)
+        for record in wanted.values():
+            async with store.lock(record.identifier):
+                await self._save(record)
+            present.add(record.identifier)
+        if not present:
+            del self._identifiers[key]
+
+    async def _save(self, new: Cluster) -> None:
+        old, membership = self._store.get(new.identifier), new.membership
+        assert membership is not None
+        if old is not None and old.membership is not None:
+            credentials = old.membership.credentials
+        else:
+            names = [membership.own.name, membership.own.host.partition("@")[0]]
+            credentials = issue_derived(derive_secret(self._fleet_key, f"journal {membership.journal}"), names)
+        new = replace(new, membership=replace(membership, credentials=credentials))
+        if old is not None and new.status == "CREATING":  # this host makes the copy, and knows first how it ended
+            new = replace(new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since)
+        if new == old:
+            return
+        if old is not None and old.membership is None:
+            if not membership.is_founder:
+                raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
+            await self._store.save(new)
+            await self._supervisor.restart(new.identifier)  # it runs as a single node
+        else:
+            await self._store.save(new)
+        self._lifecycle.follow(old, new)
+
+    def _record(self, placement: Placement, node: Node) -> Cluster:
+        """Return a node's record without its credentials."""
+        hosts, cluster = self._state.hosts, Cluster(identifier=SYSTEM, account=DEFAULT_ACCOUNT, placement=SYSTEM)
+        if placement.key != SYSTEM:
+            cluster = self._state.clusters[node.slot.cluster]
+        # A member that starts with an empty log takes this list for the voters, so it must not contain learners.
+        voters = [each for each in placement.nodes if each.state == "member" or each.is_founder]
+        membership = Membership(
+            placement.journal,
+            node.number,
+            node.slot.role,
+            node.is_founder,
+            member_setting(placement, node, hosts[node.host]),
+            tuple([member_setting(placement, each, hosts[each.host]) for each in voters]),
+        )
+        status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
+        return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())
+
+
+def _address(record: Cluster) -> MemberSetting | None:
+    return record.membership.own if record.membership is not None else None

@@ -1,0 +1,173 @@
+"""The API's view of a fleet. Each call is one transaction, which also peers, places or deletes the clusters."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from deploy.fleet.control import Control
+from deploy.fleet.links import Links, Unavailable
+from deploy.fleet.placement import Capacity, choose, with_node
+from deploy.fleet.state import Changes, Placement, Slot
+from deploy.service import model
+from deploy.service.clusters import Cluster, ClusterStore
+from deploy.service.model import ApiError, invalid
+from deploy.service.operations import Caller, Operations, Response, over_quota
+from deploy.service.settings import ServiceSettings
+from journal.remote.channel import Kind
+
+MEMBERS = 3
+_ASLEEP = Kind[str, float]("asleep")
+
+
+class Registry:
+    """Implements `deploy.service.api.Calls` and `deploy.service.operations.Records` on the control state."""
+
+    def __init__(self, settings: ServiceSettings, control: Control, links: Links, store: ClusterStore) -> None:
+        self._settings = settings
+        self._control = control
+        self._state = control.state
+        self._links = links
+        self._store = store
+        self._operations: dict[str, Operations] = {}
+        links.serve(_ASLEEP, store.asleep_seconds)
+
+    @property
+    def regions(self) -> set[str]:
+        """Return the regions that have a host."""
+        return {host.region for host in self._state.hosts.values()}
+
+    async def call(self, request: model.Shape, caller: Caller) -> Response:
+        """Carry out a request for the caller's region. Raise ApiError if it is refused or there is no quorum."""
+        if caller.region not in self._operations:
+            self._operations[caller.region] = Operations(replace(self._settings, region=caller.region), self, None)
+        operations = self._operations[caller.region]
+        if model.OPERATIONS[type(request).__name__].method == "GET":
+            with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
+                await self._control.refresh()
+            return await operations.call(request, caller)
+        try:
+            response = await self._control.transact(lambda: operations.call(request, caller))
+        except Unavailable as error:
+            raise ApiError("InternalServerException", f"{error}; try again with the same clientToken") from error
+        await self._control.spread()
+        return response
+
+    def get(self, identifier: str) -> Cluster | None:
+        """Return a cluster of any region, or None."""
+        return self._state.clusters.get(identifier)
+
+    def all(self) -> list[Cluster]:
+        """Return the clusters of all regions."""
+        return list(self._state.clusters.values())
+
+    def directory(self, identifier: str) -> Path:
+        """Return the directory that the cluster has, or would have, on this host."""
+        return self._store.directory(identifier)
+
+    def lock(self, name: str) -> AbstractAsyncContextManager[object]:
+        """Return no lock, because the transaction detects concurrent changes."""
+        return contextlib.nullcontext()
+
+    async def asleep_seconds(self, identifier: str) -> float:
+        """Return for how long a cluster has been asleep, or 0 if none of its hosts answers promptly."""
+        cluster = self.get(identifier)
+        for node in self._state.placements[cluster.placement].nodes if cluster is not None else ():
+            with contextlib.suppress(Unavailable, TimeoutError):
+                return await asyncio.wait_for(self._links.call(node.host, _ASLEEP, node.identifier), 1.0)
+        return 0.0
+
+    async def save(self, cluster: Cluster) -> None:
+        """Commit a record and what follows from it. Raise ApiError if the fleet cannot run the cluster."""
+        changes: Changes = {("cluster", cluster.identifier): cluster}
+        if cluster.status == "DELETING":
+            group = [cluster.identifier, *(cluster.peers if cluster.placement else ())]
+            changes = {("cluster", each): None for each in group}
+            if cluster.placement:
+                changes["placement", cluster.placement] = None
+        elif cluster.status == "PENDING_SETUP":
+            changes |= self._peer(cluster)
+        elif not cluster.placement:
+            changes = self._place([cluster], [Slot(cluster.region, "full", cluster.identifier)] * MEMBERS)
+        await self._control.commit(changes)
+
+    def _peer(self, cluster: Cluster) -> Changes:
+        """Place a multi-region cluster if all its clusters now name each other."""
+        group = sorted([cluster, *filter(None, map(self.get, cluster.peers))], key=lambda each: each.created_at)
+        slots = [Slot(each.region, "full", each.identifier) for each in group]
+        if cluster.witness_region:
+            slots.append(Slot(cluster.witness_region, "witness", group[0].identifier))
+        old = self.get(cluster.identifier)
+        if old is not None and (old.peers, old.witness_region) == (cluster.peers, cluster.witness_region):
+            return {}
+        self._check_regions([slot.region for slot in slots])
+        for each in group:
+            if each.status != "PENDING_SETUP":
+                raise invalid(f"cluster {each.identifier} is {each.status}, but a peer must be PENDING_SETUP")
+            if each.witness_region != cluster.witness_region:
+                raise invalid(f"cluster {each.identifier} has another witnessRegion: all peers must name the same one")
+        names = {each.identifier for each in group}
+        if len(slots) < MEMBERS or any({each.identifier, *each.peers} != names for each in group):
+            return {}
+        if len({self._origin(each) for each in group}) > 1:
+            raise invalid("all peers must be empty, or copies of the same multi-region cluster at the same time")
+        return self._place(group, slots)
+
+    def _origin(self, cluster: Cluster) -> tuple[str, int | None] | None:
+        """Return the placement and the time that a cluster is a copy of."""
+        source = cluster.source
+        return None if source is None else (self._state.clusters[source.identifier].placement, source.timestamp_us)
+
+    def _check_regions(self, regions: list[str]) -> None:
+        if len(set(regions)) < len(regions) or len(regions) > MEMBERS:
+            raise invalid(
+                f"a multi-region cluster has {MEMBERS} different regions including its witnessRegion, but this one "
+                f"would have {', '.join(regions)}"
+            )
+        for region in set(regions) - self.regions:
+            raise invalid(f"the fleet has no host in {region}: choose from {', '.join(sorted(self.regions))}")
+        for host in self._state.hosts.values():
+            if host.region in regions and host.region_sets and not any(map(set(regions).issubset, host.region_sets)):
+                allowed = "; ".join(map(", ".join, host.region_sets))
+                raise invalid(f"the regions {', '.join(regions)} may not be combined: region_sets allows {allowed}")
+
+    def _place(self, group: list[Cluster], slots: list[Slot]) -> Changes:
+        first, capacity = group[0], Capacity.of(self._state, self._links)
+        placement = Placement(first.identifier, tuple(slots), release=self._state.hosts[self._links.name].release)
+        hosts = choose(placement, capacity)
+        if len({(host.region, host.zone) for host in hosts}) < MEMBERS:
+            raise self._shortage(slots[min(len(hosts), MEMBERS - 1)].region, 1 if first.peers else MEMBERS)
+        founders = [host.name for host in hosts]
+        if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
+            source = self._state.clusters[first.source.identifier]
+            founders = [
+                node.host
+                for node in self._state.placements[source.placement].nodes
+                if node.identifier == source.identifier and node.state == "member" and node.host in capacity.open
+            ][:1]
+            if not founders:
+                raise over_quota(
+                    source.identifier, "hosts", "no host of the source is up and has room: try again later"
+                )
+        for host, slot in zip(founders, slots, strict=False):
+            placement = with_node(placement, host, slot, is_founder=True)
+        status = "ACTIVE" if first.source is None else "CREATING"
+        changes: Changes = {
+            ("cluster", each.identifier): replace(each, status=status, placement=placement.key) for each in group
+        }
+        changes["placement", placement.key] = placement
+        return changes
+
+    def _shortage(self, region: str, zone_count: int) -> ApiError:
+        zones = {host.zone for host in self._state.hosts.values() if host.region == region}
+        if len(zones) < zone_count:
+            return invalid(
+                f"a single-region cluster needs hosts in {zone_count} zones, but {region} has {len(zones)}: add hosts, "
+                "or create a multi-region cluster"
+            )
+        message = f"too many hosts in {region} are down, full or draining: see `boreal fleet status`, or add hosts"
+        return over_quota("*", "hosts", message)

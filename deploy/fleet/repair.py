@@ -1,0 +1,240 @@
+"""Replaces the members on lost and draining hosts, and wakes the clusters that need it.
+
+    plan ─▶ joining ──add, catch up, promote──▶ member          plan ─▶ leaving ──remove──▶ gone, and its files erased
+
+Each placement is the task of its *steward*: the first host that is up and has a full member of it. Two hosts may both
+believe that they are. That is safe, because plans are transactions, and each step can be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from functools import partial
+from typing import Literal
+
+from msgspec.structs import replace
+
+from deploy.admin.api import MemberOrder, send_admin_request
+from deploy.fleet.control import Control
+from deploy.fleet.links import Links, Unavailable
+from deploy.fleet.nodes import member_setting
+from deploy.fleet.placement import Capacity, plan
+from deploy.fleet.state import Changes, Node, Placement
+from deploy.fleet.tasks import Tasks, log_failure
+from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore
+from deploy.service.settings import ServiceSettings
+from deploy.service.supervisor import Supervisor
+from journal.remote.channel import Kind
+
+logger = logging.getLogger(__name__)
+
+REPAIRS_MAX = 2
+"""How many placements a host works on at a time. The system cluster does not wait for them."""
+CHECK_SECONDS = 0.5
+STEP_SECONDS_MAX = 30.0
+"""After this time a step makes way for other placements. A member that is catching up continues later."""
+PAUSE_SECONDS = 5.0
+_POLL_SECONDS = 0.1
+_ORDER = Kind[tuple[str, str, MemberOrder], bool]("member order")
+
+
+class Repair:
+    """The repair loop of one host.
+
+    Attributes:
+        lost: The hosts that no host has heard for `host_lost_seconds`.
+        is_paused: A third of the hosts are silent, which suggests a fault of the network or of a whole region.
+    """
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        control: Control,
+        links: Links,
+        tasks: Tasks,
+        store: ClusterStore,
+        supervisor: Supervisor,
+    ) -> None:
+        self.lost: frozenset[str] = frozenset()
+        self.is_paused = False
+        self._lost_seconds = settings.host_lost_seconds
+        self._control = control
+        self._state = control.state
+        self._links = links
+        self._tasks = tasks
+        self._store = store
+        self._supervisor = supervisor
+        self._silent_since: dict[str, float] = {}
+        self._running: set[str] = set()
+        self._tried_at: dict[str, float] = {}
+        self._settled: object = None
+        links.serve(_ORDER, self._serve_order)
+        tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
+
+    def steward(self, placement: Placement) -> Node | None:
+        """Return this host's member of a placement if this host is its steward."""
+        nodes = [node for node in placement.nodes if node.slot.role == "full" and node.state == "member"]
+        first = next((node for node in nodes if self._links.is_up(node.host)), None)
+        return first if first is not None and first.host == self._links.name else None
+
+    def forgotten(self) -> Changes:
+        """Return the deletions of the hosts that are gone and have no nodes. One that returns registers again."""
+        gone = Capacity.of(self._state, self._links, self.lost).unwanted & self._silent_since.keys()
+        return {
+            ("host", name): None for name in gone if name in self._state.hosts and not self._state.node_counts[name]
+        }
+
+    def _observe(self, now: float) -> None:
+        hosts, present = self._state.hosts, self._links.present
+        heard = set(present).union(*(each.hears for each in present.values()))
+        counted = {name for name, host in hosts.items() if not host.is_draining}
+        self.is_paused = 3 * len(counted - heard) >= len(counted)
+        # During a pause the time does not run, so that the last hosts of a region that returns are not replaced.
+        earlier = {} if self.is_paused else self._silent_since
+        self._silent_since = {name: earlier.get(name, now) for name in hosts.keys() - heard}
+        self.lost = frozenset(name for name, since in self._silent_since.items() if now - since > self._lost_seconds)
+
+    async def _check(self) -> None:
+        now, links = time.monotonic(), self._links
+        self._observe(now)
+        capacity, own = Capacity.of(self._state, links, self.lost), links.present[links.name]
+        inputs = (own, capacity.open, capacity.unwanted, set(filter(links.is_up, links.present)), self.is_paused)
+        if inputs == self._settled or self.is_paused or own.is_stopping:
+            return
+        due = [key for key, each in self._state.placements.items() if self._is_due(each, capacity)]
+        self._settled = None if due else inputs
+        self._tried_at = {key: self._tried_at[key] for key in due if key in self._tried_at}
+        for key in sorted(set(due) - self._running, key=lambda each: self._tried_at.get(each, 0.0)):
+            has_turn = key == SYSTEM or len(self._running) < REPAIRS_MAX
+            if has_turn and now > self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
+                self._running.add(key)
+                self._tasks.spawn(self._work(key))
+
+    def _is_due(self, placement: Placement, capacity: Capacity) -> bool:
+        if self.steward(placement) is not None:
+            if (status := self._status(placement)) == "FAILED":
+                return False
+            if status == "CREATING" or self._next(plan(placement, capacity)) or self._new_release(placement):
+                return True
+        return self._ahead(placement) is not None
+
+    def _status(self, placement: Placement) -> str:
+        return "ACTIVE" if placement.key == SYSTEM else self._state.clusters[placement.key].status
+
+    def _next(self, placement: Placement) -> Node | None:
+        """Return a node whose joining or leaving can proceed."""
+        leaving = [node for node in placement.nodes if node.state == "leaving"]
+        joining = [node for node in placement.nodes if node.state == "joining" and self._links.is_up(node.host)]
+        return next(iter(leaving + joining), None)
+
+    def _is_reachable(self, placement: Placement) -> bool:
+        return all(self._links.is_up(node.host) for node in placement.nodes)
+
+    def _new_release(self, placement: Placement) -> str:
+        """Return the release that all its hosts have, if its members have not run it. Formats last for two releases."""
+        release, *others = {self._state.hosts[node.host].release for node in placement.nodes}
+        return release if release != placement.release and not others and self._is_reachable(placement) else ""
+
+    def _ahead(self, placement: Placement) -> Node | None:
+        """Return this host's member if it sleeps with commits that another one lacks and can now get."""
+        supervisor = self._supervisor
+        for node in placement.nodes:
+            is_asleep = node.host == self._links.name and node.identifier not in supervisor.demanded
+            if is_asleep and supervisor.has_lagging_peers(node.identifier) and self._is_reachable(placement):
+                return node
+        return None
+
+    async def _work(self, key: str) -> None:
+        try:
+            placement = self._state.placements.get(key)
+            node = (self.steward(placement) or self._ahead(placement)) if placement is not None else None
+            if node is None or (record := self._store.get(node.identifier)) is None or record.status == "CREATING":
+                return
+            self._tried_at[key] = time.monotonic()
+            if record.status == "ACTIVE":
+                async with self._supervisor.awake(node.identifier):
+                    while await self._step(key):
+                        pass
+            await self._control.change(partial(self._conclude_copy, key))
+        except Exception as error:
+            self._tried_at[key] = time.monotonic()
+            log_failure(f"repair cluster {key}", error)
+        finally:
+            self._running.remove(key)
+
+    async def _step(self, key: str) -> bool:
+        """Take one step if this host is the steward, and return whether it did."""
+        await self._control.change(partial(self._plan, key))
+        placement = self._state.placements.get(key)
+        if placement is None or self.steward(placement) is None or self.is_paused:
+            return False
+        if (node := self._next(placement)) is None:
+            if not (release := self._new_release(placement)):
+                return False
+            for each in placement.nodes:  # a repeated promotion waits until the member has caught up
+                await self._order(placement, "promote", each)
+            done = replace(placement, release=release)
+        elif node.state == "joining":
+            for each in placement.nodes:  # a node that runs but has not been added would fill the log with refusals
+                if each.state == "joining":
+                    await self._order(placement, "add", each)
+            await self._order(placement, "promote", node)
+            nodes = [replace(each, state="member") if each == node else each for each in placement.nodes]
+            done = replace(placement, nodes=tuple(nodes))
+            logger.info("cluster %s: added a member on host %s", key, node.host)
+        else:
+            await self._order(placement, "remove", node)
+            done = replace(placement, nodes=tuple([each for each in placement.nodes if each != node]))
+            logger.info("cluster %s: removed the member on host %s", key, node.host)
+        await self._control.change(lambda: {("placement", key): done} if self._is_current(placement) else {})
+        return True
+
+    def _is_current(self, placement: Placement) -> bool:
+        return self._state.placements.get(placement.key) == placement
+
+    def _plan(self, key: str) -> Changes:
+        placement = self._state.placements.get(key)
+        if placement is None or self.steward(placement) is None or self.is_paused:
+            return {}
+        planned = plan(placement, Capacity.of(self._state, self._links, self.lost))
+        return {("placement", key): planned} if planned != placement else {}
+
+    def _conclude_copy(self, key: str) -> Changes:
+        """End the status CREATING when the copy has failed or has all its members, so no commit is on one disk only."""
+        placement = self._state.placements.get(key)
+        node = self.steward(placement) if placement is not None else None
+        if placement is None or node is None or (local := self._store.get(node.identifier)) is None:
+            return {}
+        is_complete = sum(each.state == "member" for each in placement.nodes) >= len(placement.slots)
+        return {
+            ("cluster", each.identifier): replace(
+                each, status=local.status, failure=local.failure, recoverable_since=local.recoverable_since
+            )
+            for each in filter(None, [self._state.clusters.get(slot.cluster) for slot in placement.slots])
+            if each.status == "CREATING" and (is_complete or local.status == "FAILED")
+        }
+
+    async def _order(self, placement: Placement, change: Literal["add", "promote", "remove"], node: Node) -> None:
+        """Offer a membership change to each member until the leader has committed it. Raise Unavailable otherwise."""
+        member = member_setting(placement, node, self._state.hosts[node.host])
+        order = MemberOrder(change, member.name, member.host, member.port, member.witness, is_repeatable=True)
+        deadline, reasons = time.monotonic() + STEP_SECONDS_MAX, {}
+        while time.monotonic() < deadline and self._is_current(placement):
+            for each in placement.nodes:
+                try:
+                    await self._links.call(each.host, _ORDER, (each.identifier, placement.journal, order))
+                    return
+                except Unavailable as error:
+                    reasons[each.host] = f"host {each.host}: {error}"
+            await asyncio.sleep(_POLL_SECONDS)
+        raise Unavailable(f"{change} {member.name}: {'; '.join(reasons.values()) or 'the plan has changed'}")
+
+    async def _serve_order(self, request: tuple[str, str, MemberOrder]) -> bool:
+        identifier, journal, order = request
+        record = self._store.get(identifier)
+        if record is None or record.membership is None or record.membership.journal != journal:
+            raise Unavailable("it has no such member yet")
+        await asyncio.to_thread(send_admin_request, self._store.directory(identifier) / DATA_NAME, order)
+        return True

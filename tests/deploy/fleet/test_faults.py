@@ -1,0 +1,153 @@
+"""A fleet loses hosts, and repairs itself."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.service.aws import QUICKLY, Service, refused
+from tests.soak import soak
+
+pytestmark = [soak, pytest.mark.timeout(900)]
+
+
+def test_a_cluster_wakes_without_any_one_region(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=0.3, host_lost_seconds=1, idle_status_seconds=1) as fleet:
+        pair = fleet.pair()
+        fleet.run(0, pair[0], "CREATE TABLE t (id int PRIMARY KEY)")
+        for down, up in ((0, 1), (1, 0), (2, 1)):
+            fleet.sleep()
+            fleet.kill(down)
+            fleet.run(up, pair[up], f"INSERT INTO t VALUES ({down})")
+            fleet.client().tag_resource(resourceArn=pair[0]["arn"], tags={str(down): ""})
+            assert any("repairs are paused" in each for each in fleet.status().problems)
+            fleet.sleep()
+            fleet.start(down)
+            # Without a client, the returned member gets the commit that it has missed.
+            until(lambda: not any(tmp_path.glob(f"*/*/clusters/{'?' * 26}/peers-lag")))
+            fleet.settle()
+        with fleet.frozen(1):
+            assert fleet.run(0, pair[0], "SELECT count(*) FROM t") == [(3,)]
+        until(lambda: fleet.client().get_cluster(identifier=pair[0]["identifier"])["status"] == "IDLE")
+
+
+def test_lost_and_drained_hosts_are_replaced_under_writes(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4, idle_seconds=1, host_lost_seconds=3) as fleet, ThreadPoolExecutor() as threads:
+        busy, sleeping, unused = clusters = [fleet.client().create_cluster() for _ in range(3)]
+        for each in (busy, sleeping):
+            fleet.run(0, each, "CREATE TABLE t AS SELECT 0 AS id")
+        acknowledged, done = [0], threading.Event()
+        token = fleet.client().generate_db_connect_admin_auth_token(busy["endpoint"])
+
+        def write() -> None:
+            for number in itertools.takewhile(lambda _: not done.wait(0.1), itertools.count(1)):
+                try:
+                    with random.choice(list(fleet.services.values())).connect(busy, token) as connection:
+                        connection.execute("INSERT INTO t VALUES (%s)", [number])
+                        acknowledged.append(number)
+                except psycopg.OperationalError:
+                    continue
+
+        writing = threads.submit(write)
+        try:
+            for number in range(4):  # in the end no founder is left, of any cluster or of the system cluster
+                if number == 2:
+                    boreal("fleet", "drain", fleet.name(number), "--data", fleet.data(0))
+                    fleet.settle()
+                    until(lambda: not any((fleet.data(2) / "clusters").iterdir()))
+                fleet.destroy(number)
+                fleet.settle()
+                assert all(fleet.hosts_of(each["identifier"]) == set(fleet.services) for each in clusters)
+                fleet.start(number)
+        finally:
+            done.set()
+        writing.result()
+        assert len(acknowledged) > 10
+        for number in range(4):
+            assert {row[0] for row in fleet.run(number, busy, "TABLE t")} >= set(acknowledged)
+            assert fleet.run(number, sleeping, "TABLE t") == fleet.run(number, unused, "SELECT 0")
+
+
+def test_a_repair_survives_crashes_at_any_step(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4, idle_seconds=1) as fleet:
+        clusters = [fleet.client().create_cluster() for _ in range(4)]
+        for each in clusters:
+            fleet.run(0, each, "CREATE TABLE t AS SELECT generate_series(1, 5000)")
+        for drained in range(4):
+            drain = ("fleet", "drain", fleet.name(drained), "--data", fleet.data(0))
+            boreal(*drain)
+            for _ in range(2):
+                time.sleep(random.uniform(0, 2))
+                fleet.kill(*(victims := random.sample(range(4), random.choice([1, 2, 4]))))
+                fleet.start(*victims)
+            fleet.settle()
+            for each in clusters:
+                assert fleet.hosts_of(each["identifier"]) == {0, 1, 2, 3} - {drained}
+                assert fleet.run(drained, each, "SELECT count(*) FROM t") == [(5000,)]
+            boreal(*drain, "--cancel")
+
+
+def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
+    regions = (EAST, EAST, EAST, OHIO, WEST)
+    with Fleet(tmp_path, *regions, idle_seconds=0.3, region_sets=[[EAST, OHIO, "us-west-1"]]) as fleet:
+        refused(
+            "ValidationException",
+            "region_sets",
+            fleet.client().create_cluster,
+            multiRegionProperties={"witnessRegion": WEST},
+        )
+        until(lambda: fleet.hosts_of("system") == {0, 3, 4})
+        cluster, lost = fleet.client().create_cluster(), [fleet.name(3), fleet.name(4)]
+        fleet.kill(*range(5))
+        fleet.start(0, 1, 2)
+        fleet.run(1, cluster, "CREATE TABLE t AS SELECT 1")
+        assert fleet.client().get_cluster(identifier=cluster["identifier"])["status"] == "ACTIVE"
+        refused("InternalServerException", "system cluster is unavailable", fleet.client().create_cluster)
+        fleet.stop(1)
+        boreal("fleet", "recover", "--yes", "--config", fleet.config(1))
+        fleet.start(1)
+        for name in lost:
+            boreal("fleet", "drain", name, "--data", fleet.data(2))
+        fleet.settle()
+        fleet.client().create_cluster()
+        fleet.start(3, 4)  # they have a majority of the old system cluster, and must give it up
+        until(lambda: fleet.hosts_of("system") == {1, 3, 4})
+        assert len(fleet.client(EAST, 4).list_clusters()["clusters"]) == 2
+        assert fleet.run(4, cluster, "TABLE t") == [(1,)]
+
+
+def test_a_plain_service_joins_and_its_copies_are_replicated(tmp_path: Path) -> None:
+    with Service(tmp_path / "1") as plain:
+        old, key = plain.client().create_cluster(tags={"a": "b"}), plain.key
+        with plain.connect(old) as connection:  # large enough for a Raft snapshot
+            connection.execute("CREATE TABLE t AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 20000) g")
+    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3) as fleet:
+        dsql, point = fleet.client(key=key), {"sourceClusterIdentifier": old["identifier"]}
+        assert dsql.get_cluster(identifier=old["identifier"])["tags"] == {"a": "b"}
+        copy = dsql.create_cluster(source={"pointInTime": {**point, "target": {"timestamp": time.time()}}})
+        dsql.get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
+        fleet.destroy(1)
+        for each in (old, copy):
+            assert fleet.run(2, each, "SELECT count(*) FROM t") == [(20000,)]
+
+
+def test_a_fleet_on_one_machine(tmp_path: Path) -> None:
+    flags = ("--regions", f"{EAST},{OHIO},{WEST}")
+    with Service(tmp_path, *flags) as service:
+        ohio = service.client(region_name=OHIO)
+        cluster = ohio.create_cluster()
+        token = ohio.generate_db_connect_admin_auth_token(cluster["endpoint"])
+        with service.connect(cluster, token) as connection:
+            connection.execute("CREATE TABLE t AS SELECT 1")
+    assert "belongs to a fleet" in boreal("serve", "--data", service.directory, status=1)
+    assert "earlier --regions" in boreal("serve", "--data", service.directory, "--regions", EAST, status=1)
+    with Service(tmp_path, *flags) as service, service.connect(cluster, token) as connection:
+        assert connection.execute("TABLE t").fetchall() == [(1,)]
