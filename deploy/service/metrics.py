@@ -14,7 +14,7 @@ from prometheus_client import generate_latest
 from prometheus_client.core import Metric
 
 from deploy.service.channel import COUNTERS, GAUGES
-from deploy.service.clusters import ClusterStore
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore
 from deploy.service.operations import Caller
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
@@ -34,8 +34,9 @@ class ServiceMetrics:
         self._supervisor = supervisor
         self._keys = AccessKeys(settings.access_keys_file)
         self._one_at_a_time = asyncio.Lock()
+        self.routes = [web.get("/metrics", self._handle)]
 
-    async def handle(self, request: web.Request) -> web.Response:
+    async def _handle(self, request: web.Request) -> web.Response:
         """Respond with the metrics of the clusters on which the caller may perform `dsql:GetCluster`."""
         try:
             caller = self._authenticate(request)
@@ -47,13 +48,18 @@ class ServiceMetrics:
             scrape = _Scrape()
             for cluster in self._store.all():
                 identifier = cluster.identifier
-                if caller.may("GetCluster", self._settings.cluster_arn(cluster.account, identifier), cluster.policy):
+                if self._is_visible(cluster, caller):
                     is_awake = self._supervisor.is_awake(identifier)
                     values = self._supervisor.activity.values(identifier, is_awake=is_awake)
                     for (name, labels), value in (values | {(_AWAKE, ()): int(is_awake)}).items():
                         scrape.add(name, dict(labels, cluster=identifier), value)
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
             return web.Response(body=await asyncio.to_thread(generate_latest, scrape), content_type="text/plain")
+
+    def _is_visible(self, cluster: Cluster, caller: Caller) -> bool:
+        if cluster.identifier == SYSTEM or (cluster.membership is not None and cluster.membership.role == "witness"):
+            return False
+        return caller.may("GetCluster", self._settings.cluster_arn(cluster.account, cluster.identifier), cluster.policy)
 
     def _authenticate(self, request: web.Request) -> Caller:
         if self._settings.api_uses_tls and not request.secure:
@@ -62,7 +68,7 @@ class ServiceMetrics:
         key = self._keys.find(key_id)
         if key is None or not hmac.compare_digest(key.secret.encode(), (secret or "").encode()):
             raise HttpError("28P01", "send the ID and the secret of an active access key with HTTP Basic")
-        return Caller(key, request.remote or "", self._settings.memberships)
+        return Caller(key, request.remote or "", memberships=self._settings.memberships)
 
 
 class _Scrape:

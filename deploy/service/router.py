@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from deploy.node.file_limits import descriptor_limit
 from deploy.service.channel import Client
 from deploy.service.settings import ServiceSettings
-from deploy.service.supervisor import Supervisor
+from deploy.service.supervisor import Destinations
 from frontend.errors import SqlError
 from frontend.http.errors import HttpError
 from frontend.wire.codec import messages
@@ -157,7 +157,7 @@ class Router:
         tls: The configuration with which errors are delivered and sessions are relayed.
     """
 
-    def __init__(self, settings: ServiceSettings, supervisor: Supervisor, tls: ServerTls) -> None:
+    def __init__(self, settings: ServiceSettings, supervisor: Destinations, tls: ServerTls) -> None:
         self.tls = tls
         self._settings = settings
         self._supervisor = supervisor
