@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 WINDOW_US_DEFAULT = 5 * 60 * 1_000_000
@@ -73,6 +74,10 @@ class ReplicaSettings:
     """A leadership transfer that has not succeeded within this time is canceled."""
     leader_preferred: str = ""
     """Name of the member that should be the leader whenever possible."""
+    stopped_at: float = math.inf
+    """A monotonic time, in seconds, after which no earlier process of this member has run. Infinity if unknown. Leader
+    leases are unsound if it is too early (journal/PROOFS.md).
+    """
     fast_commit: bool = False
     """With three voters, a follower treats an entry as committed once it is durable on that follower
     (journal/PROOFS.md).

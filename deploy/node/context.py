@@ -35,6 +35,8 @@ class NodeContext:
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
         peer_tls: The contexts for accepting and for opening connections to other nodes, or None for plain TCP.
+        stopped_at: See `ReplicaSettings.stopped_at`.
+        needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
     """
 
     def __init__(
@@ -47,6 +49,8 @@ class NodeContext:
         self.directory = Path(config.node.data_directory)
         self.retention_us = round(config.retention.retention_hours * HOUR_US)
         self.memory = MemoryGuard(config.limits.memory_bytes)
+        self.stopped_at = float("inf")
+        self.needs_leader = asyncio.Event()
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from dataclasses import replace
 from functools import partial
 from os.path import abspath
 from pathlib import Path
@@ -76,7 +77,7 @@ class Member(JournalPart):
             closing.callback(following.close)
         replica = self.replica = Replica(
             context.environment,
-            replica_settings(config, context.disk),
+            replace(replica_settings(config, context.disk), stopped_at=context.stopped_at),
             address=config.node.peer_address,
             peers=config.node.peers,
             server_tls=context.peer_tls[0],
@@ -106,6 +107,7 @@ class Member(JournalPart):
         if not context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
             context.disk.data_bytes = lambda: self._event_bytes + self._view_bytes("rocksdb.live-sst-files-size")
         if config.node.members:
+            context.spawn(self._hasten_elections())
             self.probe_with(partial(replica.reads.barrier, for_client=False))
             if self.view is not None:
                 self._serve_other_nodes(self.view)
@@ -170,6 +172,12 @@ class Member(JournalPart):
         config, disk = self.config, self.context.disk
         is_unlimited = not (config.retention.journal_retention_hours or config.retention.journal_bytes_max)
         return is_unlimited and fills_disk(self._event_bytes, disk.free_bytes, disk.total_bytes)
+
+    async def _hasten_elections(self) -> None:
+        while await self.context.needs_leader.wait():
+            self.context.needs_leader.clear()
+            self.replica.consensus.hasten_election()
+            self.replica.driver.wake()
 
     async def _check_space(self) -> None:
         has_warned = False

@@ -182,16 +182,20 @@ class Node:
         """Return the PostgreSQL port, or 0 if the node runs no SQL or is starting."""
         return self.sql.port if self.sql is not None else 0
 
-    async def start(self) -> None:
+    async def start(self, stopped_at: float = math.inf) -> None:
         """Start all components and return when clients can connect. On failure, undo the partial startup.
 
         A member waits up to `join_seconds` for the others and then continues without them. It rejects strong reads and
         writes until a quorum is available.
 
+        Args:
+            stopped_at: See `ReplicaSettings.stopped_at`.
+
         Raises:
             BorealError: For example, the data directory is in use, the journal is damaged, or TLS files are invalid.
             OSError: A port is in use.
         """
+        self._context.stopped_at = stopped_at
         asyncio.get_running_loop().set_exception_handler(self._on_loop_exception)
         try:
             await self._start()
@@ -286,6 +290,10 @@ class Node:
                 await self.sql.commit_local_state()
         await self._closing.aclose()
         self.stopped.set()
+
+    def hasten_election(self) -> None:
+        """Have a member without a leader campaign as soon as that is safe. The node need not have started."""
+        self._context.needs_leader.set()
 
     def reload(self) -> None:
         """Reload certificates, keys and access rules for new connections.

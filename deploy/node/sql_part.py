@@ -438,7 +438,10 @@ class SqlPart(ABC):
         returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
         services.usage.publish(published.set)
         services.sequences.release_unused(returned.set)
-        services.presence.leave(usage_cleared.set)
+        if services.sessions.draining or not services.sessions.open:
+            services.presence.leave(usage_cleared.set)
+        else:
+            usage_cleared.set()
         with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
             done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
             await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX if self.config.node.is_member else USAGE_SECONDS_MAX)

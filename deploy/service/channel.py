@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from deploy.monitoring.status import NodeStatus
 
-Demand = Literal["active", "ending", "none"]
+Demand = Literal["starting", "active", "ending", "none"]
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -30,6 +30,7 @@ class Start(msgspec.Struct, frozen=True):
     Attributes:
         has_demand: False if the node starts only because others hold it.
         due_at: When the node's previous process expected work, on the monotonic clock.
+        stopped_at: See `ReplicaSettings.stopped_at`.
     """
 
     config: Config
@@ -37,6 +38,7 @@ class Start(msgspec.Struct, frozen=True):
     idle_seconds: float
     has_demand: bool = True
     due_at: float = math.inf
+    stopped_at: float = math.inf
 
 
 class Client(msgspec.Struct, frozen=True):
@@ -58,7 +60,9 @@ class PeerSocket(msgspec.Struct, frozen=True):
 
 
 class Wake(msgspec.Struct, frozen=True):
-    """A caller needs the node, which must take up demand if it has none."""
+    """End a pause, and take up demand if it is a caller that needs the node and not a hold."""
+
+    has_demand: bool
 
 
 class Cancel(msgspec.Struct, frozen=True):
@@ -75,7 +79,7 @@ class Reload(msgspec.Struct, frozen=True):
 class Sleep(msgspec.Struct, frozen=True):
     """Stop, unless `Status.sleep_at` has changed from this value. The service sends no client until it knows which.
 
-    A node with peers that has demand refuses, and starts to end its demand.
+    A node with peers or sessions refuses and ends its demand first. Without demand, a node with sessions pauses.
     """
 
     sleep_at: float
@@ -91,16 +95,19 @@ class Status(msgspec.Struct, frozen=True):
     """The cluster is ready. Sent after every change, and regularly as a heartbeat.
 
     Attributes:
-        sleep_at: When the cluster's idle time ends, on the monotonic clock. None while it has a session or work to do.
+        sleep_at: When the cluster's idle time ends, on the monotonic clock. None while it is in use or has work to do.
         private_bytes: The memory that the process and its forked workers do not share with other clusters.
         is_refusal: This is the answer to `Sleep`: the cluster stays awake.
-        demand: Whether the node needs its peers. While that is ending, it makes its last commits.
+        demand: Whether the node needs its peers. While that is starting, it waits for them and takes no clients.
+            While it is ending, the node makes its last commits.
+        is_paused: The node has only idle sessions, and does nothing until one of them or the service sends something.
     """
 
     sleep_at: float | None
     private_bytes: int
     is_refusal: bool = False
     demand: Demand = "active"
+    is_paused: bool = False
 
 
 class Stopping(msgspec.Struct, frozen=True):

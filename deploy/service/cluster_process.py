@@ -1,12 +1,18 @@
 """The process of one cluster: a node that gets its clients from the service and tells it when it may sleep.
 
-A cluster is idle while it has no session and no job or webhook needs it soon. Only sessions restart its idle time, so
+A cluster is idle while no session is in use and no job or webhook is due soon. Only sessions restart its idle time, so
 unauthenticated connections cannot keep it awake. It goes to sleep when the service asks (`Sleep`). By then it has
 received every client that the service will send, so it only has to wait for those that are still logging in, for at
 most `authentication_seconds`. If one of them succeeds, the cluster stays awake.
 
 A node with peers is asked twice. The first `Sleep` ends its demand: while its peers are still held, it commits what it
 would commit at a stop, and lets them catch up. The second comes when no other node holds it, and needs no quorum.
+
+    demand:  active ──Sleep──▶ ending ──▶ none ──Wake, input, due work──▶ starting ──quorum──▶ active
+                                           └──Sleep──▶ exit, or pause if there are sessions
+
+Idle sessions do not keep a node awake. It pauses instead of exiting: it blocks its event loop, which Raft cannot tell
+from SIGSTOP. The thread that watches the KMS key continues. Sessions are not read until demand is active again.
 """
 
 from __future__ import annotations
@@ -18,6 +24,7 @@ import math
 import os
 import signal
 import time
+from collections.abc import Coroutine
 from pathlib import Path
 from typing import NoReturn
 
@@ -41,7 +48,8 @@ from deploy.service.channel import (
     Stopping,
     Wake,
 )
-from deploy.service.peers import HostedNetwork, wait_for_members
+from deploy.service.idle_sessions import IdleSessions
+from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
 from deploy.service.wake_file import write_lag, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
@@ -61,6 +69,8 @@ LOGIN_SECONDS = 4.0
 """How long after the start or the last login new clients wait for a slot instead of evicting another one."""
 LOCK_SECONDS_MAX = 5.0
 """How long to wait for a killed predecessor to release the data directory."""
+PAUSED_SECONDS_MAX = 30.0
+"""The interval at which a paused node runs its timers and signal handlers, and sends a heartbeat."""
 OOM_SCORE_ADJUSTMENT = 500
 
 
@@ -86,11 +96,13 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         network = HostedNetwork()
         node = Node(config, hosted_as=start.number, network=network)
         process = _ClusterProcess(node, channel, start, network)  # the node needs its peers to start
-        await node.start()
+        if start.has_demand:
+            node.hasten_election()
+        await node.start(start.stopped_at)
         tune_garbage_collection()
         due_seconds = await process.serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
-        await node.stop(has_quorum=process.must_stop or not config.node.members)
+        await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
         with lock(data):
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
@@ -116,10 +128,11 @@ class _ClusterProcess:
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
-        self._idle_until = 0.0
+        self._idle_until = self._active_at = 0.0
+        self._sessions = IdleSessions(node, self._take_demand)
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
-        self._ending: asyncio.Task[None] | None = None
+        self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
         self._admitted_count = self._own_bytes = 0
         self._login_at = time.monotonic()
         self._asked: Sleep | None = None
@@ -152,22 +165,25 @@ class _ClusterProcess:
                 self._must_reload = False
                 node.reload()
             sleep_at = self._sleep_at()
-            if self._ending is not None and self._ending.done():
-                self._ending.result()
-                self._demand, self._ending = "none", None
+            self._finish_transition()
+            is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
             if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
-                if not self._has_peers or self._demand == "none":
+                if not self._sessions and (self._demand == "none" or not self._has_peers):
                     break
-                self._demand, is_refusal = "ending", True
-                self._ending = self._ending or asyncio.create_task(self._end_demand())
+                is_refusal, is_paused = True, self._demand == "none"
+                if self._demand == "active":
+                    self._begin_transition("ending", self._end_demand())
             if time.monotonic() >= heartbeat_at:
                 private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
-            status = Status(sleep_at, private_bytes, is_refusal, self._demand)
+            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused)
             if (status != sent or is_refusal) and self._channel.offer(status):
                 sent = status
                 if is_refusal:
                     self._asked = None
+                if is_paused:
+                    await self._pause()
+                    continue
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(shortest if self._asked else min(shortest + self._idle_seconds, longest)):
                     await self._changed.wait()
@@ -178,25 +194,64 @@ class _ClusterProcess:
         if self._receiving.done():
             self._receiving.result()  # raises the error that ended the task, if there was one
         # A transaction that commits during the drain may leave work behind, and members may lack the last commits.
-        if (listener and listener.connections) or (self._has_peers and self._demand != "none"):
+        if self._demand != "none" and (self._sessions or self._has_peers):
             return 0.0
         return self._due_seconds()
 
     def _take_demand(self) -> None:
-        if self._demand != "active":
-            if self._ending is not None:
-                self._ending.cancel()
-            self._demand, self._ending = "active", None
-            self._idle_until = time.monotonic() + self._linger_seconds
-            self._changed.set()
+        if self._demand in ("starting", "active"):
+            return
+        self._idle_until = time.monotonic() + self._linger_seconds
+        self._node.hasten_election()
+        if self._transition is not None:
+            self._transition.cancel()
+        if self._demand == "none" and self._node.listener is not None:
+            self._begin_transition("starting", self._start_demand())
+        else:
+            self._demand, self._transition = "active", None
+        self._changed.set()
+
+    def _begin_transition(self, demand: Demand, work: Coroutine[None, None, None]) -> None:
+        self._demand, self._transition = demand, asyncio.create_task(work)
+        self._transition.add_done_callback(lambda _: self._changed.set())
+
+    def _finish_transition(self) -> None:
+        if self._transition is not None and self._transition.done():
+            self._transition.result()
+            self._transition = None
+            if self._demand == "ending":
+                self._demand = "none"
+                self._sessions.stop_reading()
+            else:
+                self._demand, self._idle_until = (
+                    "active",
+                    max(self._idle_until, time.monotonic() + self._linger_seconds),
+                )
+                self._sessions.resume_reading()
+
+    async def _start_demand(self) -> None:
+        node = self._node
+        if self._has_peers and node.member is not None and node.services is not None:
+            await wait_for_quorum(node.member)
+            await node.services.region.join()
 
     async def _end_demand(self) -> None:
         node = self._node
         if node.sql is not None:
             await node.sql.commit_local_state()
-        is_replicated = await wait_for_members(node.journal)
-        write_lag(Path(node.config.node.data_directory).parent, has_lagging_peers=not is_replicated)
-        self._changed.set()
+        if self._has_peers:
+            is_replicated = await wait_for_members(node.journal)
+            write_lag(Path(node.config.node.data_directory).parent, has_lagging_peers=not is_replicated)
+            # The others learn from a heartbeat that the last entries are committed, and notify their listeners.
+            await asyncio.sleep(2 * node.config.consensus.heartbeat_ms / 1000)
+
+    async def _pause(self) -> None:
+        node = self._node
+        node.loop_waiting.stop()
+        self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
+        node.replica.consensus.awaken()
+        await asyncio.sleep(0)  # the event loop's clock advances only between iterations
+        node.loop_waiting.start()
 
     def _due_seconds(self) -> float:
         """Return the time until work is due. A node whose peers have left remembers what it knew before."""
@@ -218,14 +273,16 @@ class _ClusterProcess:
         return self._own_bytes + sum(private_bytes(worker.process.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
-        listener = self._node.listener
-        admitted_count, has_sessions = (listener.admitted_count, bool(listener.connections)) if listener else (0, False)
+        listener, now = self._node.listener, time.monotonic()
+        admitted_count = listener.admitted_count if listener is not None else 0
         if has_logins := admitted_count != self._admitted_count:
-            self._admitted_count, self._login_at = admitted_count, time.monotonic()
-        if has_sessions or has_logins:
+            self._admitted_count, self._login_at = admitted_count, now
+        if self._sessions.were_active() or has_logins:
             self._take_demand()
-            self._idle_until = time.monotonic() + self._idle_seconds
-        if has_sessions or self._due_seconds() <= self._linger_seconds:
+            self._active_at, self._idle_until = now, now + self._idle_seconds
+        # A short gap between two statements must not let another cluster evict this one.
+        is_in_use = bool(self._sessions) and now <= self._active_at + self._linger_seconds
+        if is_in_use or self._demand == "starting" or self._due_seconds() <= self._linger_seconds:
             self._take_demand()
             return None
         return self._idle_until
@@ -248,7 +305,7 @@ class _ClusterProcess:
                     return
                 case PeerSocket() if client is not None:
                     self._network.adopt(client)
-                case Wake():
+                case Wake(has_demand=True):
                     self._take_demand()
                 case _ if client is not None and self._node.listener is None:
                     logger.error("a client was passed to a node that runs no SQL")

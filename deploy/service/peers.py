@@ -1,4 +1,4 @@
-"""How a node of the service gets the connections of its peers, and waits for the members that lag."""
+"""How a node of the service gets the connections of its peers, and waits for them when its demand starts or ends."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import time
 
 from deploy.node.journal_part import CLUSTER_STATUS, JournalPart
 from deploy.node.member import Member
+from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.environment import ConnectionHandler
 from journal.raft.listener import PENDING_CONNECTIONS_MAX, PeerListener
@@ -54,6 +55,17 @@ class HostedNetwork(SystemNetwork):
         except OSError as error:
             logger.info("a peer left before it could be served: %s", error)
             connected.close()
+
+
+async def wait_for_quorum(member: Member) -> None:
+    """Wait for at most `join_seconds` until a member that has just asked for holds can serve strong reads."""
+    consensus = member.config.consensus
+    # Members that were told to stop before the holds arrived must not be taken for the quorum.
+    await asyncio.sleep(consensus.heartbeat_ms / 1000)
+    with contextlib.suppress(TimeoutError):  # the client gets the usual error of a member without a quorum
+        async with asyncio.timeout(consensus.join_seconds):
+            while await result_of(member.replica.reads.barrier) is not None:  # noqa: ASYNC110 - each probe waits itself
+                await asyncio.sleep(_POLL_SECONDS[0])
 
 
 async def wait_for_members(journal: JournalPart) -> bool:

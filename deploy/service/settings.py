@@ -75,11 +75,12 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         region: The region in ARNs and endpoints, for which requests and tokens must be signed.
         domain: The endpoint of a cluster is `ID.dsql.REGION.DOMAIN`.
         profile: The profile of all clusters.
-        idle_seconds: A cluster goes to sleep after it has had no session for this long.
+        idle_seconds: A cluster goes to sleep when its sessions have been closed or idle for this long.
         awake_max: Maximum number of clusters that are awake. At the limit, the cluster that has been idle longest goes
             to sleep early. If none is idle, the clients of other clusters wait.
         awake_bytes_max: Limit on the private memory of the clusters that are awake, with the same effects as
-            `awake_max`. 0 means half of this host's memory.
+            `awake_max`. If that frees too little, the sessions of sleeping clusters are ended.
+            0 means half of this host's memory.
         wakes_per_second_max: Maximum rate at which clusters are woken. The others wait in order of arrival.
         wake_seconds_max: How long a client waits for its cluster to wake before it gets an error.
         cluster_settings: Node settings for all clusters, such as `cache_bytes`. Only the TOML file can set them.

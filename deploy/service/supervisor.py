@@ -9,6 +9,7 @@ sets one timer. With all clusters asleep and no work due, nothing runs.
 
 A node of a replicated cluster has *demand* while it has a caller, a session, idle time or due work. The fleet then
 *holds* the cluster's nodes on all hosts. A hold keeps a node running but gives it no demand, so holds form no cycle.
+A node with idle sessions pauses instead of exiting (`cluster_process`), and then counts only against the memory limit.
 """
 
 from __future__ import annotations
@@ -55,11 +56,23 @@ class _Process(Child):
     private_bytes: int = STARTING_BYTES
     demand: Demand = "active"
     is_held: bool = False
+    is_paused: bool = False
     key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
 
-    def wake(self) -> None:
-        if self.demand != "active" and self.channel.offer(Wake()):
-            self.demand, self.sleep_at = "active", None
+    @property
+    def takes_clients(self) -> bool:
+        return self.phase == "serving" and self.demand == "active"
+
+    @property
+    def takes_peers(self) -> bool:
+        return self.phase in ("starting", "serving") and not self.is_paused
+
+    def wake(self, *, has_caller: bool) -> None:
+        """Send `Wake` if a caller or a hold needs that."""
+        if has_caller and self.demand in ("ending", "none") and self.channel.offer(Wake(has_demand=True)):
+            self.demand, self.is_paused = "starting", False
+        elif self.is_held and self.is_paused and self.channel.offer(Wake(has_demand=False)):
+            self.is_paused = False
 
 
 @dataclass(eq=False)
@@ -113,6 +126,8 @@ class Supervisor:
         self.on_demand: Callable[[], None] = lambda: None
         self._held: frozenset[str] = frozenset()
         self._removed: dict[str, Cluster] = {}
+        self._others_stopped_at = time.monotonic()
+        self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
         self._scheduled = asyncio.Event()
         self._is_closed = False
         self._last_number = 0
@@ -122,6 +137,8 @@ class Supervisor:
         self._bytes_max = max(settings.awake_bytes_max or host_bytes // 2, STARTING_BYTES)
         for record in store.all():
             if (wake_at := read_wake_time(store.directory(record.identifier))) is not None:
+                if not wake_at:  # its process was killed, and may not have exited yet
+                    self._stopped_at[record.identifier] = math.inf
                 due_at = time.monotonic() + wake_at - time.time()
                 self._clusters[record.identifier] = _Cluster(record.identifier, due_at=due_at)
         self._changed()
@@ -150,20 +167,14 @@ class Supervisor:
             async with asyncio.timeout(PEER_SECONDS_MAX):
                 while self._refusal(identifier) is None:
                     process = self._clusters[identifier].process if identifier in self._clusters else None
-                    if (
-                        process
-                        and process.phase in ("starting", "serving")
-                        and process.channel.offer(PeerSocket(), peer)
-                    ):
+                    if process and process.takes_peers and process.channel.offer(PeerSocket(), peer):
                         return
                     await self._scheduled.wait()
 
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
         process = self._clusters[identifier].process if identifier in self._clusters else None
-        if process is None or process.phase != "serving" or process.demand != "active":
-            return False
-        return process.channel.offer(message, client)
+        return process is not None and process.takes_clients and process.channel.offer(message, client)
 
     @contextlib.asynccontextmanager
     async def awake(self, identifier: str) -> AsyncIterator[None]:
@@ -178,8 +189,7 @@ class Supervisor:
         cluster = self._clusters.setdefault(identifier, _Cluster(identifier))
         cluster.caller_count += 1
         try:
-            (await self._wait_until_ready(cluster, time.monotonic() + self._settings.wake_seconds_max)).wake()
-            self._changed()
+            await self._wait_until_ready(cluster, time.monotonic() + self._settings.wake_seconds_max)
             yield
         finally:
             cluster.caller_count -= 1
@@ -199,7 +209,7 @@ class Supervisor:
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to the nodes that may have issued its key. Members of different clusters share IDs."""
         for process in self._processes.values():
-            if process_id >> NODE_SHIFT in process.key_numbers:
+            if process_id >> NODE_SHIFT in process.key_numbers and process.demand != "none":
                 process.channel.offer(Cancel(process_id, secret))
 
     def reload(self) -> None:
@@ -214,6 +224,8 @@ class Supervisor:
         self._held -= {identifier}
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier])
+        if self._stopped_at.get(identifier, math.inf) < math.inf:
+            self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
 
     async def close(self) -> None:
         """Refuse the clients that are waiting, and drain and stop all clusters."""
@@ -235,7 +247,7 @@ class Supervisor:
         return None
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
-        while cluster.process is None or cluster.process.phase != "serving":
+        while cluster.process is None or not cluster.process.takes_clients:
             waiter: asyncio.Future[SqlError | None] = self._loop.create_future()
             cluster.waiters.add(waiter)
             self._changed()
@@ -277,8 +289,7 @@ class Supervisor:
                     if not process.pid:
                         self._forks.close()  # it is the fork server that hangs
                 times.append(process.kill_at)
-                if cluster.caller_count:
-                    process.wake()
+                process.wake(has_caller=cluster.caller_count > 0)
             elif (refusal := self._refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
                 cluster.answer(refusal)
                 if not cluster.caller_count:
@@ -294,6 +305,7 @@ class Supervisor:
             self._start(first)
         if wanted and now < self._next_start_at:
             times.append(self._next_start_at)
+        times.append(self._evict_paused(now) if wanted else math.inf)
         times.append(self._retire(sum(each.identifier not in self._held for each in wanted), now))
         if self._timer is None and min(times) < math.inf:
             self._timer = self._loop.call_later(min(times) - now, self._schedule)
@@ -314,17 +326,36 @@ class Supervisor:
 
     def _retire(self, new_count: int, now: float) -> float:
         """Send `Sleep` where idle time is over or `new_count` processes need room. Return when to do so again."""
-        uncalled = [each.process for each in self._clusters.values() if each.process and not each.caller_count]
-        idle = [each for each in uncalled if each.phase == "serving" and each.sleep_at is not None]
-        for process in sorted(idle, key=lambda each: (each.demand == "active", each.sleep_at)):
+        for process in sorted(self._idle(), key=lambda each: (each.demand == "active", each.sleep_at)):
             assert process.sleep_at is not None
-            if process.demand == "ending" or (process.demand == "none" and process.is_held):
+            if process.demand != "active" and (process.demand != "none" or process.is_held or process.is_paused):
                 continue
             if process.demand == "active" and now < process.sleep_at and not self._shortage(new_count, self._staying()):
                 return process.sleep_at
             if process.channel.offer(Sleep(process.sleep_at)):
                 process.phase = "retiring"
         return math.inf
+
+    def _evict_paused(self, now: float) -> float:
+        """Stop paused nodes whose idle time is over, if only that frees the memory for one more process.
+
+        This ends their sessions. Return when to check again.
+        """
+        leaving = {each for each in self._idle() if not (each.is_paused or each.is_held)}
+        staying = [each for each in self._staying() if each not in leaving]
+        for process in sorted((each for each in staying if each.is_paused), key=lambda each: each.sleep_at or 0.0):
+            if not self._lacks_memory(1, staying):
+                break
+            if process.sleep_at is not None and now < process.sleep_at:
+                return process.sleep_at
+            logger.warning("ending the idle sessions of process %d, because awake_bytes_max is reached", process.pid)
+            process.stop(SILENT_SECONDS_MAX)
+            staying.remove(process)
+        return math.inf
+
+    def _idle(self) -> list[_Process]:
+        uncalled = [each.process for each in self._clusters.values() if each.process and not each.caller_count]
+        return [each for each in uncalled if each.phase == "serving" and each.sleep_at is not None]
 
     def _staying(self) -> list[_Process]:
         """Return the processes that are not about to make room."""
@@ -334,8 +365,11 @@ class Supervisor:
     def _shortage(self, new_count: int, processes: list[_Process]) -> bool:
         """Check whether `new_count` processes in addition to `processes` exceed a limit."""
         awake_count = sum(each.demand != "none" for each in processes) + new_count
+        return awake_count > self._settings.awake_max or self._lacks_memory(new_count, processes)
+
+    def _lacks_memory(self, new_count: int, processes: list[_Process]) -> bool:
         used_bytes = sum(each.private_bytes for each in processes) + new_count * STARTING_BYTES
-        return awake_count > self._settings.awake_max or used_bytes > self._bytes_max
+        return used_bytes > self._bytes_max or len(processes) + new_count > NODE_MAX
 
     # ── processes ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -351,7 +385,8 @@ class Supervisor:
             self._store.node_config(record),
             cluster.caller_count > 0 or cluster.due_at <= time.monotonic(),
         )
-        start = Start(config, number, self._settings.idle_seconds, has_demand, cluster.due_at)
+        stopped_at = self._stopped_at.get(cluster.identifier, self._others_stopped_at)
+        start = Start(config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at)
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
@@ -371,15 +406,19 @@ class Supervisor:
         async for message in process.messages():
             if isinstance(message, Status) and process.phase != "stopping":
                 process.sleep_at, process.demand = message.sleep_at, message.demand
+                process.is_paused = message.is_paused
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)
                 process.ready_at = min(process.ready_at, time.monotonic())
                 process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
                 if process.phase == "starting" or message.is_refusal:
                     process.phase = "serving"
+                if process.takes_clients:
                     cluster.answer(None)
             self._changed()
         del self._processes[process.number]
         cluster.process = None
+        if process.ready_at < math.inf or self._stopped_at.get(cluster.identifier) != math.inf:  # it has had the lock
+            self._stopped_at[cluster.identifier] = time.monotonic()
         if process.is_healthy:
             cluster.failures = 0
         if process.due_at is None:

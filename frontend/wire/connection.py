@@ -322,6 +322,11 @@ class PostgresConnection(asyncio.Protocol):
 
     # --- called by the listener -----------------------------------------------------------------------------------
 
+    @property
+    def transport(self) -> asyncio.Transport:
+        """Return the transport of the client's socket."""
+        return self._transport
+
     def cancel(self) -> None:
         """Cancel the statement or the COPY FROM that is in progress, if there is one."""
         if self._blocked & (SUSPENDED | CLOSED):

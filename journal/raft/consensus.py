@@ -181,6 +181,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         entry_bytes_max: int,
         bytes_in_flight_max: int,
         sends_before_disk: bool = False,
+        stopped_at: float = float("inf"),
     ) -> None:
         self._clock = environment.clock
         self._chance: RandomSource = environment.random
@@ -195,8 +196,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._newest_closed_us = 0
         self._sends_before_disk = sends_before_disk
         # A heartbeat acknowledged just before a restart still supports the leader's lease, so a starting node behaves
-        # as if it had just been contacted by a leader.
-        self._leader_contact_at = self._ticked = environment.clock.monotonic()
+        # as if a leader had contacted it when its previous process stopped, or just now if that time is unknown.
+        self._ticked = environment.clock.monotonic()
+        self._leader_contact_at = min(self._ticked, stopped_at)
+        self._waking_until = float("-inf")
         self._leader_contact_adjusted = -1.0
         self._stall_adjusted: dict[Node, float] = {}
         """Per peer, the last-response time as adjusted by `_compensate_for_stall`."""
@@ -255,6 +258,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         transport.attach(lambda: self.raftCurrentTerm, self._admit, self._annotate, self._connection_lost)
         self._poller = _NothingToPoll()
         self._SyncObj__raftLastApplied = self.committed_index
+        if stopped_at <= self._ticked:
+            self.awaken()
 
     def tick(self) -> None:
         """Run one Raft step: elections, heartbeats, commit index and new entries.
@@ -495,6 +500,19 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._SyncObj__raftLastApplied = self.committed_index
         self.matched_in_term = 0
 
+    def awaken(self) -> None:
+        """Expect an election, because the members have been stopped or paused on purpose. That time is not a stall."""
+        self._leader_contact_adjusted = self._leader_contact_at
+        self._waking_until = self._clock.monotonic() + self._timing.election_max
+
+    def hasten_election(self) -> None:
+        """Start the pre-vote as soon as stickiness allows, unless a leader makes contact first."""
+        if self._SyncObj__raftState == _FOLLOWER:
+            timing = self._timing
+            due = max(self._leader_contact_at + timing.election_min, self._clock.monotonic())
+            due += timing.heartbeat * self.is_witness
+            self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
+
     def renew(self) -> None:
         """Start an election for the next term if this leader gave up its lease for a transfer that failed."""
         if self.is_leader and self._lease_given_up_in == self.raftCurrentTerm:
@@ -568,6 +586,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self._peers.send(node, {"type": "stale_term", "term": self.raftCurrentTerm})
             return
         if last < self._last():
+            if now < self._waking_until:  # a client is waiting at a member that cannot win
+                self.hasten_election()
             return
         if campaigning and not self.is_witness and (last, node.id) < (self._last(), self._own_name):
             return
@@ -703,6 +723,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return False
 
     def _SyncObj__onNodeConnected(self, node: Node) -> None:
+        if self._clock.monotonic() < self._waking_until:
+            self._pre_vote_due = 0.0
         if node in self._SyncObj__raftNextIndex:
             # Anything sent on the old connection may have been lost. The peer will report where its log ends.
             self._SyncObj__raftNextIndex[node] = self._log.last_index + 1

@@ -193,6 +193,7 @@ class Replica:
             entry_bytes_max=settings.entry_bytes_max,
             bytes_in_flight_max=settings.peer_bytes_in_flight_max,
             sends_before_disk=not settings.fast_commit,
+            stopped_at=settings.stopped_at,
         )
         if not base.members:
             base = founding(self._peers if joins else [own, *self._peers])

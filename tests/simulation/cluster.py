@@ -158,6 +158,8 @@ class SimulatedNode:
         self.replica: Replica | None = None
         self.rows = Rows()
         self.incarnation = 0
+        self.stopped_at = float("inf")  # known only after `sleep`
+        self._has_demand = False
         self.started = False
         self.expected_failures: set[str] = set()
         self.witness = self.name == cluster.shape.witness
@@ -217,6 +219,8 @@ class SimulatedNode:
             return
         replica.lifetime.failed.add_done_callback(lambda future: self._failed(process, future.result()))
         self.started = True
+        if self._has_demand:
+            replica.consensus.hasten_election()
         while replica.machine.is_publishing:  # noqa: ASYNC110 - a large event that a feed brings
             await asyncio.sleep(0.005)
         if self.rows.position > replica.frontier.position:
@@ -260,6 +264,7 @@ class SimulatedNode:
             cluster.count("torn write")
         self.expected_failures.discard("fsync fails")
         self.process = self.replica = None
+        self.stopped_at, self._has_demand = float("inf"), False
         self.started = False
         if cluster.chance.random() < 0.3:
             self.rows = Rows()
@@ -267,6 +272,11 @@ class SimulatedNode:
             self.rows.crash()
         cluster.on_crashed(self)
         cluster.trace(self.name, f"crashes (lost from unsynced writes: {loss.value})")
+
+    def sleep(self, *, wakes_with_demand: bool) -> None:
+        """End the process, and let the next one know when that was, as `boreal serve` does."""
+        self.crash(Loss.NOTHING)
+        self.stopped_at, self._has_demand = self.clock.monotonic(), wakes_with_demand
 
     def crash_within(self, operations: int, loss: Loss) -> None:
         """Crash the node in the middle of its work, after `operations` more disk operations."""
@@ -380,6 +390,7 @@ class Cluster:
             "fast_commit": shape.fast_commit,
             "commit_lead_ms": shape.commit_lead_ms,
             "closed_seconds": shape.closed_seconds,
+            "stopped_at": node.stopped_at,
         }
         return ReplicaSettings(**{**asdict(self.settings), **own})
 

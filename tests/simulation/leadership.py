@@ -96,6 +96,21 @@ def ambush(nemesis: Nemesis, cluster: Cluster) -> bool:
     return True
 
 
+def sleep(nemesis: Nemesis, cluster: Cluster) -> bool:
+    """Put all members to sleep and wake them, or all but a leader that is cut off and still has its lease."""
+    chance = nemesis.chance
+    spared = cluster.leader if chance.random() < 0.5 else None
+    seconds = nemesis.seconds() if spared is None else chance.random() * 0.1
+    if spared is not None:
+        _silence(nemesis, cluster, spared, 0.6)
+        _deafen(nemesis, cluster, spared, 0.6)
+    for node in cluster.members:
+        if node is not spared:
+            node.sleep(wakes_with_demand=chance.random() < 0.6)
+            nemesis.last(seconds + chance.random() * 0.02, node.start_unless_up)
+    return True
+
+
 def return_of_the_leader(nemesis: Nemesis, cluster: Cluster) -> bool:
     """Depose and re-elect a leader while acknowledgments from its old term are still in flight.
 

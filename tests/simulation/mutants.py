@@ -48,6 +48,7 @@ REPLACEMENTS = Plan(
 CLOCKS = Plan(fault_pause_seconds=0.1, faults=("crash", "crash_all", "jump_clock", "isolate"))
 RETURNS = Plan(pause_seconds=0.01, nodes_count=5, fault_pause_seconds=0.8, faults=("return_of_the_leader",))
 
+SLEEPS = Plan(pause_seconds=0.005, nodes_count=3, fault_pause_seconds=0.5, faults=("sleep",))
 AMBUSHES = Plan(pause_seconds=0.005, nodes_count=5, fault_pause_seconds=0.5, faults=("return_of_the_leader", "ambush"))
 
 CHUNKED_VALUES = Plan(
@@ -333,6 +334,10 @@ def _apply_twice(original: Callable[..., Any]) -> Callable[..., Any]:
     return apply
 
 
+def _overstate_sleep(original: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda *arguments, stopped_at, **options: original(*arguments, stopped_at=stopped_at - 1.0, **options)
+
+
 def _lead_is_lease(original: Callable[..., Any]) -> Callable[..., Any]:
     return lambda self: self.is_leader
 
@@ -486,6 +491,9 @@ MUTANTS: dict[str, Mutant] = {
         _false,
         100,
         AMBUSHES,
+    ),
+    "overstate_sleep": Mutant(
+        "a member is told too long a sleep", Consensus, "__init__", _overstate_sleep, 40, SLEEPS, 6
     ),
     "lead_is_lease": Mutant(
         "any node that considers itself the leader serves strong reads", Consensus, "may_answer", _lead_is_lease

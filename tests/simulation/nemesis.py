@@ -16,7 +16,7 @@ from random import Random
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from tests.journal.simulated import Loss
 from tests.simulation.cluster import Cluster, SimulatedNode
-from tests.simulation.leadership import ambush, return_of_the_leader, transfer
+from tests.simulation.leadership import ambush, return_of_the_leader, sleep, transfer
 from tests.simulation.members import Operator, grow, replace
 
 Undo = Callable[[], None]
@@ -329,7 +329,7 @@ FAULTS: Faults = {
 }
 """Maps each fault's name to (weight, function). The function returns False if it finds no target."""
 
-ON_REQUEST: Faults = {"catch_up": (1, Nemesis.catch_up)}
+ON_REQUEST: Faults = {"catch_up": (1, Nemesis.catch_up), "sleep": (8, sleep)}
 """Faults that occur only if a plan names them."""
 
 CLOCKS = ("jump_clock", "drift_clock")

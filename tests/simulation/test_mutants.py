@@ -22,6 +22,7 @@ SLOW = {
     "given_up_commits",
     "ignore_shares",
     "no_recall",
+    "overstate_sleep",
     "reserve_from_memory",
     "sequence_row_kept",
     "vote_twice",

@@ -83,6 +83,11 @@ class SessionLocks:
         self._is_closed = False
         block.participants.members.append(self)
 
+    @property
+    def has_any(self) -> bool:
+        """Check whether the session holds an advisory lock."""
+        return bool(self._held)
+
     # ── acquiring ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def take(self, key: AdvisoryKey, *, is_shared: bool, in_transaction: bool, waits: bool) -> Steps[bool]:

@@ -81,6 +81,11 @@ class Limits:
             connection = self._connection
             self._timer = connection.loop.call_later(limit_ms / 1000, self._expired, connection.batches, in_block)
 
+    @property
+    def idle_deadline(self) -> float:
+        """Return the event loop's time, in seconds, at which the idle timer expires, or infinity."""
+        return float("inf" if self._timer is None else self._timer.when())
+
     def _expired(self, batches: int, in_block: bool) -> None:
         self._timer = None
         connection = self._connection

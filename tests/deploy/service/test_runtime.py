@@ -218,6 +218,16 @@ def test_no_connection_fails_while_its_cluster_falls_asleep(service: Service) ->
     load.race(service, 16)
 
 
+def test_an_idle_connection_outlasts_sleep(service: Service, cluster: str) -> None:
+    with service.connect(cluster) as session:
+        for pause_seconds in (0.01, 0.03, 0.05, 0.3):
+            time.sleep(pause_seconds)
+            assert session.execute("SELECT 1", prepare=True).fetchall() == [(1,)]
+        time.sleep(0.2)
+        service.connect(cluster).close()
+    wait_until_asleep(service, cluster)
+
+
 def test_a_client_that_is_logging_in_is_served(service: Service, cluster: str) -> None:
     """The idle time ends between the handshake and the password."""
     context = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"])
