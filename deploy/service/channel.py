@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 from deploy.config import Config
+from frontend.wire.handover import Client as Client
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -39,20 +40,6 @@ class Start(msgspec.Struct, frozen=True):
     has_demand: bool = True
     due_at: float = math.inf
     stopped_at: float = math.inf
-
-
-class Client(msgspec.Struct, frozen=True):
-    """Serve the attached client socket; see `Listener.adopt`."""
-
-    hello: bytes
-    is_direct: bool
-
-
-class RelayedClient(msgspec.Struct, frozen=True):
-    """Serve a client of the console through the attached socket; see `Listener.adopt_relayed`."""
-
-    address: str
-    port: int
 
 
 class PeerSocket(msgspec.Struct, frozen=True):
@@ -154,6 +141,6 @@ class Report(msgspec.Struct, frozen=True):
 
 
 Message = (
-    Start | Client | RelayedClient | PeerSocket | Wake | Cancel | Reload | Sleep | Accepted
+    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Accepted
     | Forked | Status | Load | Report | Stopping | Stopped
 )  # fmt: skip

@@ -23,8 +23,9 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
+from typing import Protocol
 
-from deploy.service.channel import Cancel, Client, Demand, PeerSocket, RelayedClient, Reload, Sleep, Start, Status, Wake
+from deploy.service.channel import Cancel, Client, Demand, PeerSocket, Reload, Sleep, Start, Status, Wake
 from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
@@ -105,6 +106,19 @@ class _Cluster:
         for waiter in self.waiters:
             if not waiter.done():
                 waiter.set_result(error)
+
+
+class Destinations(Protocol):
+    """Takes clients to their clusters. `Supervisor` describes the methods, and a fleet extends them to other hosts."""
+
+    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+        """Pass a client to a cluster if that needs no waiting."""
+
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+        """Pass a client to a cluster."""
+
+    def cancel(self, process_id: int, secret: int) -> None:
+        """Pass on a CancelRequest."""
 
 
 class Supervisor:
@@ -195,7 +209,7 @@ class Supervisor:
             cluster.caller_count -= 1
             self._changed()
 
-    async def hand_over(self, identifier: str, client: socket.socket, message: Client | RelayedClient) -> None:
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
         deadline = time.monotonic() + self._settings.wake_seconds_max
         async with self.awake(identifier):
@@ -227,6 +241,11 @@ class Supervisor:
         if self._stopped_at.get(identifier, math.inf) < math.inf:
             self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
 
+    async def restart(self, identifier: str) -> None:
+        """Drain and stop the node's process, if it has one, so that the next has the settings of its current record."""
+        if identifier in self._clusters:
+            await self._stop(self._clusters[identifier])
+
     async def close(self) -> None:
         """Refuse the clients that are waiting, and drain and stop all clusters."""
         self._is_closed = True
@@ -240,11 +259,8 @@ class Supervisor:
         if self._is_closed:
             return _cannot_connect("the service is shutting down", "Try again later.")
         if record is None or record is self._removed.get(identifier):
-            hint = f"The host name must be the endpoint of a cluster: {self._settings.endpoint('ID')}."
-            return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
-        if record.status != "ACTIVE":
-            return SqlError("08004", f"unable to accept connection, the cluster's status is {record.status}")
-        return None
+            return not_active(self._settings, None)
+        return None if record.takes_clients else not_active(self._settings, record)
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
         while cluster.process is None or not cluster.process.takes_clients:
@@ -445,6 +461,14 @@ class Supervisor:
         if (process := cluster.process) is not None:
             process.stop(SILENT_SECONDS_MAX)
             await asyncio.shield(process.following)
+
+
+def not_active(settings: ServiceSettings, record: Cluster | None) -> SqlError:
+    """Return the error for a client of a cluster that does not exist or takes no clients."""
+    if record is None:
+        hint = f"The host name must be the endpoint of a cluster: {settings.endpoint('ID')}."
+        return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
+    return SqlError("08004", f"unable to accept connection, the cluster's status is {record.status}")
 
 
 def _cannot_connect(reason: str, hint: str) -> SqlError:
