@@ -648,6 +648,7 @@ def _from_text(key: str, text: str, source: str) -> object:
         "source_vpcs",
         "organizations",
         "fleet_seeds",
+        "backup_encrypt_to",
     ):
         return parts
     if key != "members":

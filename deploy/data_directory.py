@@ -33,6 +33,7 @@ ASIDE_NAME = "old"
 DEMO_PREFIX = "boreal-demo-"
 """Begins the name of the temporary data directory of `boreal demo`."""
 
+VERIFY_PREFIX = "boreal-verify-"
 SCRATCH_PREFIX = "range-copies-"
 """Begins the name of a subdirectory in which a backup or a verification keeps copies, and which it locks."""
 _UNLOCKED_SECONDS = 5.0

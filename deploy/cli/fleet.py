@@ -94,6 +94,9 @@ def status(cluster: str | None, data: Path, as_json: bool) -> None:
                 host.name, host.region, host.zone, f"{host.address}:{host.port}", host.release, state, nodes
             )
         show(listing)
+        for each in found.hosts:
+            for warning in each.warnings:
+                click.echo(f"warning: host {each.host.name}: {warning}")
         for line in [f"clusters awake: {len(found.awake)}", *(f"problem: {each}" for each in found.problems)]:
             click.echo(line)
     raise SystemExit(int(bool(found.problems)))

@@ -338,14 +338,13 @@ def verify(
         raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
     directory = Path(data_directory)
     report: Report | RangesReport
-    with errors_as_json(as_json, {"ok": False}):
+    with errors_as_json(as_json, {"ok": False}), exit_on_sigterm():
         unlock_for_command(directory)
         if cluster:
             from deploy.backup.verify_cluster import verify_cluster
 
             target = open_backup(address, key=key).with_kms_keys() if address else None
-            with exit_on_sigterm():
-                report = verify_cluster(directory, target, checks_tables=tables, progress=partial(click.echo, err=True))
+            report = verify_cluster(directory, target, checks_tables=tables, progress=partial(click.echo, err=True))
         elif is_storage_node(directory):
             report = verify_storage_node(directory)
         else:

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from deploy.data.view_consumer import BASE_NAME
-from deploy.data_directory import lock
+from deploy.data_directory import VERIFY_PREFIX, lock
 from frontend.sql.ddl.maintenance.integrity import NAMED_MAX, Integrity, check_integrity
 from journal.errors import CorruptData
 from journal.event import Event
@@ -232,7 +232,7 @@ def _verify(directory: Path) -> Report:
         with closing(log):
             return Report(log.first_position, log.position, 0, 0, log.hash.hex(), has_tables=False, has_view=False)
     view = StorageView(directory / "view", bounds=NO_KEYS)
-    with tempfile.TemporaryDirectory(prefix="boreal-verify-", dir=directory) as temporary:
+    with tempfile.TemporaryDirectory(prefix=VERIFY_PREFIX, dir=directory) as temporary:
         fresh = Path(temporary) / "view"
         restore(directory / BASE_NAME, fresh)
         replayed = StorageView(fresh, bounds=view.bounds)

@@ -21,6 +21,7 @@ class HostStatus(msgspec.Struct):
     host: Host
     state: Literal["up", "starting", "full", "stopping", "silent", "lost"]
     node_count: int
+    warnings: list[str] = []
 
 
 class FleetStatus(msgspec.Struct):

@@ -25,8 +25,9 @@ from deploy.fleet.repair import Repair
 from deploy.fleet.state import Changes, Host, State
 from deploy.fleet.tasks import Tasks
 from deploy.service.api import Calls
-from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore
+from deploy.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.service.lifecycle import Lifecycle
+from deploy.service.maintenance import Maintenance
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Destinations, Supervisor
 from journal.remote.channel import Kind
@@ -39,6 +40,7 @@ CATCH_UP_SECONDS_MAX = 3.0
 FREE_BYTES_MIN = 256 << 20
 """A host with less free space gets no new nodes."""
 _LISTED_MAX = 3
+_WARNINGS = Kind[bool, list[str]]("warnings")
 _IS_READY = Kind[bool, bool]("is ready")
 
 
@@ -55,6 +57,7 @@ class FleetHost:
         store: ClusterStore,
         supervisor: Supervisor,
         lifecycle: Lifecycle,
+        maintenance: Maintenance,
         sockets: Sequence[socket.socket],
         host_count: int = 0,
     ) -> None:
@@ -63,6 +66,8 @@ class FleetHost:
         self._host_count = host_count
         self._settings = settings
         self._store = store
+        self._maintenance = maintenance
+        maintenance.is_in_charge = self._is_steward
         key = settings.read_fleet_key()
         state = self._state = State(settings.directory, key)
         if not (state.version or settings.fleet_seeds):
@@ -89,6 +94,7 @@ class FleetHost:
         links.serve(STATUS, self._status)
         links.serve(DRAIN, self._drain)
         links.serve(PUBLISH, self._publish_now)
+        links.serve(_WARNINGS, self._warnings)
         links.serve(_IS_READY, self._is_ready)
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         control.on_rows.append(lambda _: self._connect())
@@ -162,6 +168,14 @@ class FleetHost:
         await self._control.transact(work)
         return True
 
+    def _is_steward(self, record: Cluster) -> bool:
+        placement = self._state.placements.get(record.placement)
+        node = self._repair.steward(placement) if placement is not None else None
+        return node is not None and node.identifier == record.identifier
+
+    async def _warnings(self, _: bool) -> list[str]:
+        return self._maintenance.warnings
+
     async def _is_ready(self, _: bool) -> bool:
         """Check whether all nodes on this host that should run have a quorum and have caught up."""
         for identifier in self._nodes.held:
@@ -178,6 +192,7 @@ class FleetHost:
         status = HostStatus(host, "up", self._state.node_counts[host.name])
         try:
             is_ready = await self._links.call(host.name, _IS_READY, True)
+            status.warnings = await self._links.call(host.name, _WARNINGS, True)
         except Unavailable:
             is_ready = False
         if (presence := self._links.present.get(host.name)) is None:

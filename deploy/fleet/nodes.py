@@ -24,11 +24,15 @@ from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
+from journal.remote.channel import Kind
 
 logger = logging.getLogger(__name__)
 
 ADOPTIONS_MAX = 50
 """How many clusters of a service that joins are entered in one transaction."""
+RETIRED_SECONDS_MAX = 20.0
+RETIRE = Kind[tuple[str, int], bool]("retire")
+"""Drains and stops the node with this identifier and number, so that its removal from Raft fails no transaction."""
 
 
 def member_setting(placement: Placement, node: Node, host: Host) -> MemberSetting:
@@ -55,6 +59,7 @@ class LocalNodes:
         self._fleet_key = settings.read_fleet_key()
         self._state = control.state
         self._links = links
+        self._tasks = tasks
         self._store = store
         self._supervisor = supervisor
         self._lifecycle = lifecycle
@@ -67,6 +72,7 @@ class LocalNodes:
         self._wake = tasks.repeat("update this host's clusters", self._apply)
         control.on_rows.append(self._on_rows)
         links.on_change.append(self._hold)
+        links.serve(RETIRE, self._retire)
         supervisor.on_demand = self._announce_demand
 
     def find(self, server_name: str) -> str | None:
@@ -95,6 +101,21 @@ class LocalNodes:
                 Placement(key, (slot,) * MEMBERS), self._links.name, slot, is_founder=True
             )
         return changes
+
+    async def _retire(self, request: tuple[str, int]) -> bool:
+        record = self._store.get(request[0])
+        if record is not None and record.membership is not None and record.membership.number == request[1]:
+            await self._supervisor.remove(record.identifier)
+            self._tasks.spawn(self._revive(record))
+        return True
+
+    async def _revive(self, record: Cluster) -> None:
+        """Let a retired member run again if it has not been removed, because the others may need its vote."""
+        await asyncio.sleep(RETIRED_SECONDS_MAX)
+        async with self._store.lock(record.identifier):
+            if self._store.get(record.identifier) is record:
+                await self._store.save(replace(record))
+        self._hold()
 
     def _announce_demand(self) -> None:
         records = filter(None, map(self._store.get, self._supervisor.demanded))
@@ -147,7 +168,8 @@ class LocalNodes:
         for identifier in list(present):
             old, new = store.get(identifier), wanted.get(identifier)
             if old is not None and (new is None or _address(old) != _address(new)):
-                await self._lifecycle.discard(identifier)
+                async with store.lock(identifier):
+                    await self._lifecycle.discard(identifier)
                 present.remove(identifier)
         for record in wanted.values():
             async with store.lock(record.identifier):

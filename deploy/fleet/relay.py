@@ -177,6 +177,7 @@ async def _copy(local: socket.socket, reader: asyncio.StreamReader, writer: asyn
                 writer.write(data)
                 with contextlib.suppress(OSError):  # the last error of the side that has closed may still be unread
                     await writer.drain()
+            await asyncio.sleep(0)  # neither call yields while its socket is ready
 
     async def inward() -> None:
         while data := await reader.read(_CHUNK_BYTES):

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from deploy.admin.api import MemberOrder, send_admin_request
 from deploy.fleet.control import Control
 from deploy.fleet.links import Links, Unavailable
-from deploy.fleet.nodes import member_setting
+from deploy.fleet.nodes import RETIRE, member_setting
 from deploy.fleet.placement import Capacity, plan
 from deploy.fleet.state import Changes, Node, Placement
 from deploy.fleet.tasks import Tasks, log_failure
@@ -185,6 +185,8 @@ class Repair:
             done = replace(placement, nodes=tuple(nodes))
             logger.info("cluster %s: added a member on host %s", key, node.host)
         else:
+            if self._is_reachable(placement):
+                await self._links.call(node.host, RETIRE, (node.identifier, node.number))
             await self._order(placement, "remove", node)
             done = replace(placement, nodes=tuple([each for each in placement.nodes if each != node]))
             logger.info("cluster %s: removed the member on host %s", key, node.host)

@@ -27,6 +27,7 @@ import dataclasses
 import logging
 import math
 import os
+import shutil
 import socket
 import ssl
 import time
@@ -49,6 +50,7 @@ from deploy.data.view_consumer import mark_damaged
 from deploy.data_directory import (
     LOCK_NAME,
     SCRATCH_PREFIX,
+    VERIFY_PREFIX,
     lock,
     make_private,
     refuse_other_role,
@@ -219,6 +221,8 @@ class Node:
         refuse_unfinished(directory)
         refuse_other_role(directory, config.node.kind)
         make_private(directory)
+        for left in directory.glob(f"{VERIFY_PREFIX}*"):  # `boreal verify` was killed, and erasure would miss its copy
+            shutil.rmtree(left, ignore_errors=True)
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
         context.peer_tls = _peer_tls(config.node)
         if self._faults is not None:

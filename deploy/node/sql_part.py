@@ -446,8 +446,9 @@ class SqlPart(ABC):
         else:
             usage_cleared.set()
         with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
-            done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
-            await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX if self.config.node.is_member else USAGE_SECONDS_MAX)
+            async with asyncio.timeout(SEQUENCE_SECONDS_MAX if self.config.node.is_member else USAGE_SECONDS_MAX):
+                for done in (returned, usage_cleared, published):
+                    await done.wait()
 
 
 def _initial_locale(node: NodeSettings) -> Locale:

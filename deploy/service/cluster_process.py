@@ -50,7 +50,7 @@ from deploy.service.channel import (
 )
 from deploy.service.idle_sessions import IdleSessions
 from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
-from deploy.service.wake_file import write_lag, write_wake_time
+from deploy.service.wake_file import write_lag, write_position, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
 from journal.errors import BorealError
@@ -112,6 +112,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         if config.encryption.kms_key:
             os.chdir("/")
             remove_key(data)
+        write_position(data.parent, node.journal.position)
         write_wake_time(data.parent, wake_at)
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))

@@ -35,6 +35,7 @@ from deploy.service.api import Calls, serve_api
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
 from deploy.service.lifecycle import Lifecycle
+from deploy.service.maintenance import Maintenance
 from deploy.service.metrics import ServiceMetrics
 from deploy.service.operations import Operations
 from deploy.service.router import Router
@@ -71,7 +72,7 @@ class Fleet(Protocol):
         """End all work, after the clusters have stopped."""
 
 
-FleetFactory = Callable[[ServiceSettings, ClusterStore, Supervisor, Lifecycle, list[socket.socket]], Fleet]
+FleetFactory = Callable[[ServiceSettings, ClusterStore, Supervisor, Lifecycle, Maintenance, list[socket.socket]], Fleet]
 
 
 def prepare_directory(settings: ServiceSettings) -> None:
@@ -138,9 +139,10 @@ async def _serve(
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
         lifecycle, fleet = Lifecycle(store, supervisor), None
+        maintenance = Maintenance(settings, store, supervisor)
         if fleet_of is not None:
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
-            fleet = fleet_of(settings, store, supervisor, lifecycle, fleet_sockets)
+            fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
         calls = fleet.calls if fleet is not None else Operations(settings, store, lifecycle)
         destinations = fleet.destinations if fleet is not None else supervisor
@@ -173,6 +175,7 @@ async def _serve(
             serve_api(settings, calls, destinations, api_sockets, router.tls, routes)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
+        tasks.append(spawn(maintenance.run()))
         message = _publish(settings, files, shows_secret=shows_secret)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")

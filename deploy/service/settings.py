@@ -100,6 +100,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             `{account}` stands for the caller's account. The service uses them with its own credentials.
         audit_bytes_max: Maximum size of the audit log of API calls, and of that of logins. The oldest entries are
             removed first.
+        backup_target: Bucket URL or directory in which every cluster gets a backup. Empty means no backups.
+        backup_seconds: Interval between the backups of a cluster that has new commits.
+        backup_keep_days: How far back the backups stay restorable. 0 keeps everything.
+        backup_encrypt_to: The age or SSH public keys to which backups are encrypted.
+        verify_seconds: Interval at which `boreal verify` checks the files of each sleeping cluster. 0 turns it off.
         idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
         fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.
             They cannot be changed later. An empty `fleet_host` means that the service is not part of a fleet.
@@ -133,6 +138,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     kms_key: str = ""
     kms_keys_allowed: tuple[str, ...] = ()
     audit_bytes_max: Annotated[int, Meta(ge=1 << 20)] = 256 << 20
+    backup_target: str = ""
+    backup_seconds: Annotated[float, Meta(ge=1, le=43_200)] = 3600.0
+    backup_keep_days: Annotated[float, Meta(ge=0, le=36_500)] = 35.0
+    backup_encrypt_to: tuple[str, ...] = ()
+    verify_seconds: Annotated[int, Meta(ge=0)] = 604_800
     idle_status_seconds: Duration = 86_400.0
     fleet_host: Annotated[str, Meta(pattern=r"^(?!0\.0\.0\.0\Z|::\Z)[A-Za-z0-9.:-]*\Z", max_length=253)] = ""
     fleet_port: Annotated[int, Meta(ge=1, le=65535)] = 7400

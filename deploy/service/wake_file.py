@@ -3,7 +3,8 @@
 It holds a Unix time. A process writes 0 before it starts its node. After a clean stop it writes the time at which work
 is next due, or deletes the file if none will be. A cluster that was killed is therefore woken immediately.
 
-The empty file `peers-lag` exists if a member may have lacked commits when this node's demand last ended.
+The empty file `peers-lag` exists if a member may have lacked commits when this node's demand last ended. The file
+`position` has the journal position at its last clean stop.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from journal.durable_files import replace_file
 
 NAME = "wake-at"
 LAG_NAME = "peers-lag"
+POSITION_NAME = "position"
 
 
 def write_wake_time(directory: Path, wake_at: float | None) -> None:
@@ -32,6 +34,19 @@ def read_wake_time(directory: Path) -> float | None:
         return None
     except (OSError, ValueError):
         return 0.0
+
+
+def write_position(directory: Path, position: int) -> None:
+    """Record the position at a clean stop, before the time. Raise OSError on failure."""
+    replace_file(directory / POSITION_NAME, b"%d\n" % position)
+
+
+def read_position(directory: Path) -> int | None:
+    """Return the position of a node that has stopped cleanly, or None if it runs or the position is unknown."""
+    try:
+        return None if read_wake_time(directory) == 0 else int((directory / POSITION_NAME).read_bytes())
+    except (OSError, ValueError):
+        return None
 
 
 def write_lag(directory: Path, *, has_lagging_peers: bool) -> None:

@@ -32,6 +32,8 @@ import ssl
 from collections.abc import Callable
 from functools import partial
 
+import msgspec
+
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
@@ -197,6 +199,8 @@ class Replica:
         )
         if not base.members:
             base = founding(self._peers if joins else [own, *self._peers])
+        elif own.port and (single := base.member(own.name)) is not None and not single.port:  # it was a single node
+            base = base.with_member(msgspec.structs.replace(single, host=own.host, port=own.port))
         self.membership = Membership(own, base, self._peers, self.log, self.transport, self.consensus)
         self.notification = CommitNotification(loop, self.consensus.replication, self._announce)
         driver = self.driver
