@@ -170,20 +170,30 @@ def ensure_local_tls(directory: Path, hosts: Sequence[str], shared: tuple[bytes,
     builder, key = _derived_authority(shared[0] if shared else os.urandom(32), AUTHORITY_DAYS)
     if found is None or (shared and found[1].public_key() != key.public_key()):
         found = _store(directory / CA_KEY, builder.add_extension(constraints, critical=True), key, key), key
-    authority, authority_key = found
-    names = x509.SubjectAlternativeName(map(_general_name, hosts))
-    server = _load_current(files.key_file, names)
-    if server is None or server[0].issuer != authority.subject:
-        key = ec.generate_private_key(ec.SECP256R1())
-        usages = [ExtendedKeyUsageOID.SERVER_AUTH]
-        builder = _leaf_builder("Boreal server", key, authority, authority_key, NODE_DAYS, usages)
-        _store(files.key_file, builder.add_extension(names, critical=False), key, authority_key)
-    public = authority.public_bytes(serialization.Encoding.PEM)
+    _ensure_leaf(files.key_file, hosts, *found)
+    public = found[0].public_bytes(serialization.Encoding.PEM)
     system = next((file.read_bytes() for file in map(Path, _SYSTEM_BUNDLES) if file.is_file()), b"")
     for file, content in ((files.ca_file, public), (files.bundle_file, system + b"\n" + public)):
         if not file.exists() or file.read_bytes() != content:
             replace_file(file, content, 0o644)
     return files
+
+
+def ensure_server_certificate(file: Path, directory: Path, hosts: Sequence[str]) -> None:
+    """Create or renew a certificate and its key in one file, from the CA of `ensure_local_tls`, and with its errors."""
+    _ensure_leaf(file, hosts, *_load(directory / CA_KEY))
+
+
+def _ensure_leaf(
+    file: Path, hosts: Sequence[str], authority: x509.Certificate, authority_key: ec.EllipticCurvePrivateKey
+) -> None:
+    names = x509.SubjectAlternativeName(map(_general_name, hosts))
+    server = _load_current(file, names)
+    if server is None or server[0].issuer != authority.subject:
+        key = ec.generate_private_key(ec.SECP256R1())
+        usages = [ExtendedKeyUsageOID.SERVER_AUTH]
+        builder = _leaf_builder("Boreal server", key, authority, authority_key, NODE_DAYS, usages)
+        _store(file, builder.add_extension(names, critical=False), key, authority_key)
 
 
 def derive_secret(secret: bytes, purpose: str) -> bytes:
@@ -215,19 +225,25 @@ def _derived_authority(secret: bytes, days: int) -> tuple[x509.CertificateBuilde
     return _authority_builder(f"Boreal local authority {derive_secret(secret, 'name')[:4].hex()}", key, days), key
 
 
-def _load_current(
-    file: Path, extension: x509.ExtensionType
-) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey] | None:
-    """Load what `_store` wrote. Return None if the certificate is missing, expires soon or lacks the extension."""
+def _load(file: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
         content = file.read_bytes()
         certificate, key = x509.load_pem_x509_certificate(content), serialization.load_pem_private_key(content, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise TypeError("the key is not an elliptic-curve key")
-    except FileNotFoundError:
-        return None
     except (ValueError, TypeError) as error:
         raise CertificateError(f"{file} is damaged ({error}); remove it to have a new one created") from error
+    return certificate, key
+
+
+def _load_current(
+    file: Path, extension: x509.ExtensionType
+) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey] | None:
+    """Load what `_store` wrote. Return None if the certificate is missing, expires soon or lacks the extension."""
+    try:
+        certificate, key = _load(file)
+    except FileNotFoundError:
+        return None
     remaining = certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)
     if remaining.days < RENEWAL_DAYS or extension not in [each.value for each in certificate.extensions]:
         level = logging.WARNING if file.name == CA_KEY else logging.INFO  # clients must be given a new CA

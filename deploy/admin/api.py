@@ -14,11 +14,13 @@ A cluster of `boreal serve` takes admin requests on a Unix socket, and only whil
 
 from __future__ import annotations
 
+import io
 import os
 import secrets
 import socket
+import threading
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -26,13 +28,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from deploy import confinement
 from journal import system
 from journal.configuration import Peer
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
-    from http.client import HTTPResponse
-
     from deploy.data.checkpoints import Checkpoints
     from deploy.data.retention import Retention
     from journal.runtime.replica import Replica
@@ -46,6 +47,10 @@ SECONDS_MAX = 15.0
 
 CHECKPOINT_SECONDS_MAX = 300.0
 """Timeout for a checkpoint request, which must wait for the node to flush its in-memory data."""
+
+FILE_BYTES_MAX = 64 << 10
+UNTRUSTED_BYTES_MAX = 16 << 20
+"""Limit on a response that the service reads from an isolated cluster."""
 
 
 class ControlError(BorealError):
@@ -284,8 +289,14 @@ def keep_awake(directory: Path) -> Iterator[None]:
     """
     cluster = Path(os.path.realpath(directory)).parent
     service = cluster.parent.parent
-    with socket.socket(socket.AF_UNIX) as connection:
-        if system.IS_LINUX and cluster.parent.name == "clusters" and (service / SERVICE_SOCKET_NAME).exists():
+    with socket.socket(socket.AF_UNIX) as connection, ExitStack() as held:
+        if confinement.current:
+            try:
+                with suppress(ConnectionError):  # the service is not running
+                    held.enter_context(confinement.calling("keep_awake", seconds_max=CHECKPOINT_SECONDS_MAX))
+            except OSError as refusal:
+                raise ControlError(str(refusal)) from refusal
+        elif system.IS_LINUX and cluster.parent.name == "clusters" and (service / SERVICE_SOCKET_NAME).exists():
             with system.short_path(service / SERVICE_SOCKET_NAME) as path:
                 is_running = not connection.connect_ex(path)
             if is_running:
@@ -356,38 +367,60 @@ def fetch_node_state(directory: Path) -> bytes:
 def read_control_file(directory: Path) -> ControlFile:
     """Read the control file of a running node. Raise ControlError if it is missing or unreadable."""
     try:
-        return msgspec.json.decode((directory / FILE).read_bytes(), type=ControlFile)
+        # An isolated cluster may have put a link, a pipe or a huge file there.
+        with open(directory / FILE, "rb", opener=lambda path, _: os.open(path, os.O_NOFOLLOW | os.O_NONBLOCK)) as file:
+            return msgspec.json.decode(file.read(FILE_BYTES_MAX) or b"", type=ControlFile)
     except (FileNotFoundError, NotADirectoryError):
         raise NoNode(directory) from None
-    except (OSError, msgspec.MsgspecError) as error:
+    except (OSError, ValueError, RecursionError) as error:
         raise NodeStateError(f"could not read {directory / FILE}: {error}") from error
 
 
+def _connect_to_account(directory: Path, user_id: int, seconds_max: float, stack: ExitStack) -> socket.socket:
+    """Connect to an isolated cluster, which must not redirect the request to another user or delay it without end."""
+    connection = stack.enter_context(socket.socket(socket.AF_UNIX))
+    connection.settimeout(seconds_max)
+    with system.short_path(directory / SOCKET_NAME) as path:
+        connection.connect(path)
+    if system.user_of(connection) != user_id:
+        raise PermissionError(f"{SOCKET_NAME} belongs to another user")
+    deadline = threading.Timer(seconds_max, connection.shutdown, [socket.SHUT_RDWR])
+    deadline.start()
+    stack.callback(deadline.cancel)
+    return stack.enter_context(connection.dup())
+
+
 @contextmanager
-def _post(directory: Path, path: str, order: msgspec.Struct, seconds_max: float) -> Iterator[HTTPResponse]:
-    """Send an admin request and yield the HTTP response. Raise ControlError if the request fails."""
+def _post(directory: Path, path: str, order: msgspec.Struct, seconds_max: float) -> Iterator[io.BufferedIOBase]:
+    """Send an admin request and yield the body of the response. Raise ControlError if the request fails."""
     # Imported lazily: nodes load this module only to receive requests.
     from http.client import HTTPConnection, HTTPException
 
     file = read_control_file(directory)
     headers = {"Authorization": f"Bearer {file.token}", "Content-Type": "application/json"}
-    is_unix = file.url.startswith("/")
+    account = None if confinement.current else confinement.user_of_cluster(directory.parent)
+    is_unix = account is not None or file.url.startswith("/")
     with ExitStack() as stack:
         try:
             connection = HTTPConnection("localhost" if is_unix else urlsplit(file.url).netloc, timeout=seconds_max)
             stack.callback(connection.close)
-            if is_unix:
+            if account is not None:
+                connection.sock = _connect_to_account(directory, account, seconds_max, stack)
+            elif is_unix:
                 connection.sock = socket.socket(socket.AF_UNIX)
                 connection.sock.settimeout(seconds_max)
                 connection.sock.connect(file.url)
             connection.request("POST", f"/control/{path}", msgspec.json.encode(order), headers)
             response = stack.enter_context(connection.getresponse())
+            if account is not None and response.chunked:  # http.client reads a chunk of negative size without limit
+                raise ValueError("its response has no length")
+            body = response if account is None else io.BytesIO(response.read(UNTRUSTED_BYTES_MAX))
         except (OSError, ValueError, HTTPException) as error:
             raise NodeStateError(f"the node in {directory} does not respond: {error}") from error
         if response.status != 200:
             try:
-                reason = msgspec.json.decode(response.read(), type=ControlAnswer).error
-            except msgspec.MsgspecError:
+                reason = msgspec.json.decode(body.read(), type=ControlAnswer).error
+            except (ValueError, RecursionError):
                 reason = f"{response.status} {response.reason}"
             raise (NodeStateError if isinstance(order, MemberOrder | LeaderOrder) else ControlError)(reason)
-        yield response
+        yield body

@@ -15,6 +15,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+import msgspec
+
+from deploy import confinement
 from journal import system
 from journal.durable_files import fsync_directory
 from journal.errors import BorealError
@@ -92,6 +95,8 @@ def open_target(address: str) -> Target:
     Raises:
         BackupError: The address is invalid or requires a package that is not installed.
     """
+    if confinement.current and confinement.current.backup_token:
+        return BrokeredTarget(address, confinement.current.backup_token)
     if "://" not in address:
         return DirectoryTarget(Path(address))
     return BucketTarget(address)
@@ -218,6 +223,43 @@ class BucketTarget:
                 continue
             except (self._obstore.exceptions.BaseError, OSError) as error:
                 raise BackupError(f"cannot remove {self._address}/{name}: {_first_line(error)}") from error
+
+
+class BrokeredTarget:
+    """The target of a scheduled backup of an isolated cluster. Only `boreal serve` has the credentials."""
+
+    SECONDS_MAX = 3600.0
+    NAMES_MAX = 100
+
+    def __init__(self, address: str, token: str) -> None:
+        self._address = address
+        self._token = token
+
+    def __str__(self) -> str:
+        return self._address
+
+    def put(self, name: str, file: Path) -> None:
+        with file.open("rb") as opened:
+            self._call("put_object", name, opened.fileno())
+
+    def get(self, name: str, file: Path) -> None:
+        with file.open("wb") as opened:
+            self._call("get_object", name, opened.fileno())
+
+    def items(self, folder: str) -> list[Item]:
+        return msgspec.json.decode(self._call("list_objects", folder), type=list[Item])
+
+    def remove(self, names: Sequence[str]) -> None:
+        for start in range(0, len(names), self.NAMES_MAX):
+            self._call("remove_objects", names[start : start + self.NAMES_MAX])
+
+    def _call(self, operation: str, argument: object, file: int | None = None) -> msgspec.Raw:
+        try:
+            with confinement.calling(operation, self._token, argument, file=file, seconds_max=self.SECONDS_MAX) as done:
+                return done
+        except OSError as error:
+            is_missing = isinstance(error, confinement.Refusal) and error.kind == Missing.__name__
+            raise (Missing if is_missing else BackupError)(str(error)) from error
 
 
 def _first_line(error: Exception) -> str:

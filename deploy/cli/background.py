@@ -6,8 +6,10 @@ import os
 import sys
 
 if __name__ == "__main__":
+    from deploy.confinement import enter_from_environment
     from journal.system.linux import exit_with_parent
 
+    enter_from_environment()
     exit_with_parent(int(sys.argv.pop(1)))
     os.nice(10)
     from deploy.cli.main import main

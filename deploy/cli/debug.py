@@ -26,7 +26,7 @@ def debug() -> None:
 
 @debug.command("bundle")
 @file_option("-o", "--output", help="Output file, or - for standard output [default: boreal-debug-NODE-TIME.tar.gz].")
-@click.option("--data", metavar="DIR", help="Data directory of the node [default: from its configuration].")
+@option("--data", metavar="DIR", help="Data directory of the node [default: from its configuration].")
 @file_option(
     "--config", "config_file", help=f"The node's TOML configuration file [default: {INSTALLED}, if it exists]."
 )

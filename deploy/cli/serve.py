@@ -50,6 +50,8 @@ def serve(config_file: Path | None, regions: str | None, zones: int | None, **fl
 
         if flags["region"] or settings.fleet_host:
             raise click.UsageError("--regions cannot be combined with --region or the setting fleet_host")
+        if settings.isolate_accounts:
+            raise click.UsageError("--regions cannot be combined with the setting isolate_accounts")
         names = [load_settings(ServiceSettings, None, {}, {"region": each}).region for each in regions.split(",")]
         run_local_fleet(settings, list(dict.fromkeys(names)), zones or 3, click.echo, shows_secret=shows_secret)
     elif zones is not None:

@@ -25,6 +25,7 @@ from deploy.fleet.links import Links, Unavailable
 from deploy.fleet.state import PAGE_ROWS, Changes, Row, State
 from deploy.fleet.tasks import Tasks
 from deploy.service.clusters import SYSTEM
+from journal import system
 from journal.remote.channel import Kind
 
 REFRESH_SECONDS_MAX = 10.0
@@ -175,9 +176,11 @@ def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], known: int
     control = read_control_file(data)
     if not control.pg_port:
         raise Unavailable("its member is waiting for a quorum")
-    path = f"{control.pg_host}/.s.PGSQL.{control.pg_port}"
     try:
-        with Connection("postgres", unix_sock=path, timeout=SQL_SECONDS_MAX, ssl_context=False) as connection:
+        with (
+            system.short_path(data / f".s.PGSQL.{control.pg_port}") as path,
+            Connection("postgres", unix_sock=path, timeout=SQL_SECONDS_MAX, ssl_context=False) as connection,
+        ):
             connection.run("BEGIN")
             if seed:
                 connection.run("CREATE TABLE records (version bigint, key text PRIMARY KEY, body text)")

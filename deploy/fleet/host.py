@@ -182,7 +182,7 @@ class FleetHost:
             try:
                 picture = await asyncio.to_thread(fetch_node_state, self._store.directory(identifier) / DATA_NAME)
                 is_ready = msgspec.json.decode(picture)["status"]["ready"]
-            except ControlError:
+            except (ControlError, LookupError, RecursionError, TypeError, ValueError):  # the answer may be forged
                 is_ready = False
             if not is_ready and identifier in self._nodes.held:
                 return False

@@ -76,6 +76,7 @@ done
 for unit in boreal.service boreal@.service boreal-serve.service; do
     ln -sf /opt/boreal/current/systemd/node.conf "/etc/systemd/system/$unit.d/"
 done
+ln -sf /opt/boreal/current/systemd/tenants.conf /etc/systemd/system/boreal-serve.service.d/
 systemd-sysusers boreal.conf
 systemd-tmpfiles --create boreal.conf
 systemctl daemon-reload

@@ -76,9 +76,14 @@ def unlock_for_command(directory: Path) -> None:
             unlock(directory)
 
 
-def check_access(directory: Path, uri: str) -> None:
-    """Raise an error unless `unlock` would find the KMS and the file system willing. Change nothing."""
+def check_access(directory: Path, uri: str, is_trusted: bool = True) -> None:
+    """Raise an error unless `unlock` would find the KMS and the file system willing. Change nothing.
+
+    A directory that is not trusted must not make this process use another key than `uri`.
+    """
     if wrapped := fscrypt.read_wrapped_key(directory):
+        if not is_trusted and kms.decode(wrapped).uri != uri:
+            raise EncryptionError(f"{directory} is not encrypted with {uri}", "Restore the cluster from a backup.")
         kms.unwrap(wrapped)
     else:
         require_support(next(each for each in directory.parents if each.exists()))
@@ -200,4 +205,5 @@ def forbid_core_dumps() -> None:
     """Keep the memory of this process and its children out of core dumps."""
     require_linux("encryption with a KMS key")
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    Path("/proc/self/coredump_filter").write_text("0")  # the limit does not apply to dumps that go to a program
+    if int((kinds := Path("/proc/self/coredump_filter")).read_text(), 16):
+        kinds.write_text("0")  # the limit does not apply to dumps that go to a program

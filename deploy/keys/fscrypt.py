@@ -10,6 +10,7 @@ A node that has lost its key becomes this program (`deploy.keys.watch`), so this
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import os
@@ -28,16 +29,15 @@ _BY_IDENTIFIER, _AES_256_XTS, _AES_256_CTS, _PAD_32 = 2, 1, 4, 3
 
 
 def _ioctl(directory: Path, request: int, argument: bytes, owner: int = 0) -> bytes:
-    """Make a request. Root makes it as `owner`, because a key stays until every user who added it has removed it."""
+    """Make a request, as `owner` if permitted, because a key stays until every user who added it has removed it."""
     buffer, descriptor = bytearray(argument), os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    changes_user = owner != 0 and os.geteuid() == 0
+    # Unlike seteuid, this affects only the calling thread. Without the privilege it does nothing.
+    previous = ctypes.CDLL(None).setfsuid(owner) if owner not in (0, os.geteuid()) else None
     try:
-        if changes_user:
-            os.seteuid(owner)
         fcntl.ioctl(descriptor, request, buffer)
     finally:
-        if changes_user:
-            os.seteuid(0)
+        if previous is not None:
+            ctypes.CDLL(None).setfsuid(previous)
         os.close(descriptor)
     return bytes(buffer)
 

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from deploy import confinement
 from journal.errors import BorealError
 
 FORMS = "arn:aws:kms:REGION:ACCOUNT:key/ID, vault:MOUNT/NAME or file:/PATH"
@@ -53,6 +54,7 @@ class KeyInaccessible(EncryptionError):
             f"the KMS key {uri} {'was refused' if is_refusal else 'could not be reached'}: {reason}",
             _FILE_HINT if uri.startswith("file:") else _SERVICE_HINT,
         )
+        self.reason = str(reason)
         self.is_refusal = is_refusal
 
 
@@ -125,6 +127,14 @@ def _file(uri: str, data: bytes, wraps: bool) -> bytes:
         raise KeyInaccessible(uri, "the file holds a different key", is_refusal=True) from error
 
 
+def _brokered(uri: str, data: bytes, wraps: bool) -> bytes:
+    try:
+        return confinement.call(bytes, "use_kms", uri, data, wraps)
+    except OSError as error:
+        is_refusal = isinstance(error, confinement.Refusal) and error.kind == PermissionError.__name__
+        raise KeyInaccessible(uri, error, is_refusal=is_refusal) from error
+
+
 class Provider(NamedTuple):
     """A kind of KMS: the pattern of its URIs, the package of its client, and its wrap and unwrap function."""
 
@@ -144,7 +154,7 @@ def provider_of(uri: str) -> Provider:
     """Return the provider of a KMS key. Raise EncryptionError if the URI has none of the `FORMS`."""
     for provider in _PROVIDERS:
         if re.fullmatch(provider.pattern, uri):
-            return provider
+            return provider._replace(call=_brokered) if confinement.current else provider
     raise EncryptionError(f"{uri!r} is not a KMS key", f"Write {FORMS}.")
 
 

@@ -17,6 +17,7 @@ from typing import TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from deploy import confinement
 from deploy.config import AccessSettings, Config, ConfigError
 from frontend.access.memberships import roles_of
 from frontend.session.state.clock import postgres_now
@@ -128,14 +129,16 @@ def _token_keys(access: AccessSettings) -> Sequence[Ed25519PublicKey]:
 
 
 def _iam(config: Config) -> IamVerifier:
+    from deploy.node import brokered_keys
+    from frontend.wire.auth import sigv4
     from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys  # imported lazily, like `tokens`
     from frontend.wire.auth.iam import IamLogin
     from frontend.wire.auth.policies import InvalidPolicy, parse_memberships, read_policy
 
-    keys = AccessKeys(config.access_keys_path)
+    keys = (brokered_keys.BrokeredKeys if confinement.current else AccessKeys)(config.access_keys_path)
     policy_file = Path(config.access.cluster_policy_file) if config.access.cluster_policy_file else None
     try:
-        keys.all()
+        keys.find("")  # this reads the file
         if policy_file is not None:
             read_policy(policy_file)
     except (AccessKeyError, InvalidPolicy) as error:
@@ -148,6 +151,7 @@ def _iam(config: Config) -> IamVerifier:
         config.endpoint_name,
         parse_memberships(config.access.source_vpcs, config.access.organizations),
         accepts_passwords=config.access.authentication == "iam-or-password",
+        verify_signature=brokered_keys.verify_token if confinement.current else sigv4.verify_token,
     )
 
 

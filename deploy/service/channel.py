@@ -1,20 +1,23 @@
 """The messages between the service and its processes (`frontend.offload.channel`).
 
-    service ──Start──▶ fork server
+    service ──a socket──▶ fork server ──fork──▶ a process that reads `Start` from that socket
     service ──Client, PeerSocket, Wake, Sleep, …, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
     gateway host ──Accepted, Reload, end of file──▶ gateway ──Forked, Load, Report, Stopping, Stopped──▶ gateway host
 
-End of file asks a cluster to stop, and tells the service that the process has exited.
+End of file asks a cluster to stop, and tells the service that the process has exited. A tenant may have taken over
+its cluster, so the service validates what a cluster sends, and never unpickles it.
 """
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Annotated, Literal, get_args
 
 import msgspec
 
 from deploy.config import Config
+from deploy.confinement import Confinement
+from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
 
 if TYPE_CHECKING:
@@ -23,15 +26,19 @@ if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus
 
 Demand = Literal["starting", "active", "ending", "none"]
+Time = Annotated[float, msgspec.Meta(ge=0)]  # which excludes NaN
+Label = Annotated[str, msgspec.Meta(max_length=200)]
+MESSAGE_BYTES_MAX = 16 << 20
 
 
 class Start(msgspec.Struct, frozen=True):
-    """Fork the process of a cluster or a gateway. The attached socket is its end of a new channel.
+    """Run a cluster or a gateway. This is the first message to a new process.
 
     Attributes:
         has_demand: False if the node starts only because others hold it.
         due_at: When the node's previous process expected work, on the monotonic clock.
         stopped_at: See `ReplicaSettings.stopped_at`.
+        confinement: None unless accounts are isolated.
     """
 
     config: Config
@@ -40,6 +47,7 @@ class Start(msgspec.Struct, frozen=True):
     has_demand: bool = True
     due_at: float = math.inf
     stopped_at: float = math.inf
+    confinement: Confinement | None = None
 
 
 class PeerSocket(msgspec.Struct, frozen=True):
@@ -90,7 +98,7 @@ class Status(msgspec.Struct, frozen=True):
         is_paused: The node has only idle sessions, and does nothing until one of them or the service sends something.
     """
 
-    sleep_at: float | None
+    sleep_at: Time | None
     private_bytes: int
     is_refusal: bool = False
     demand: Demand = "active"
@@ -118,7 +126,7 @@ COUNTERS = {
     "boreal_commit_seconds": "histogram",
 }
 GAUGES = ("boreal_sessions", "boreal_transactions_open", "boreal_memory_used_bytes", "boreal_view_file_bytes")
-Series = tuple[str, tuple[tuple[str, str], ...]]
+Series = tuple[Label, Annotated[tuple[tuple[Label, Label], ...], msgspec.Meta(max_length=8)]]
 """The name of a time series, and the names and values of its labels."""
 
 
@@ -142,7 +150,7 @@ class Stopping(msgspec.Struct, frozen=True):
 class Stopped(msgspec.Struct, frozen=True):
     """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None."""
 
-    wake_at: float | None
+    wake_at: Time | None
 
 
 class Accepted(msgspec.Struct, frozen=True):
@@ -182,3 +190,15 @@ Message = (
     Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Accepted
     | Forked | Status | Activity | Load | Report | Stopping | Stopped
 )  # fmt: skip
+_FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind not in (Start, Report)}
+
+
+def _decode_from_cluster(body: bytes) -> object:
+    name, fields = msgspec.msgpack.decode(body, type=tuple[Label, msgspec.Raw])
+    if name not in _FROM_CLUSTER:
+        raise ValueError(f"there is no message {name!r}")
+    return msgspec.msgpack.decode(fields, type=_FROM_CLUSTER[name])
+
+
+SERVICE_CODEC = Codec(PICKLE.encode, _decode_from_cluster, MESSAGE_BYTES_MAX)
+CLUSTER_CODEC = Codec(lambda message: msgspec.msgpack.encode((type(message).__name__, message)), PICKLE.decode)

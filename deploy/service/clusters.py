@@ -25,7 +25,10 @@ from typing import Any, Literal
 
 import msgspec
 
-from deploy.config import Config, MemberSetting
+from deploy.config import Config, ConfigError, MemberSetting
+from deploy.confinement import user_of_cluster
+from deploy.service.isolation import DATA_NAME as DATA_NAME
+from deploy.service.isolation import Isolation
 from deploy.service.settings import ServiceSettings
 from deploy.service.wake_file import read_wake_time
 from journal.durable_files import fsync_directory
@@ -35,13 +38,14 @@ logger = logging.getLogger(__name__)
 RECORD_NAME = "cluster.json"
 POLICY_NAME = "policy.json"
 CREDENTIAL_NAMES = ("peer-ca.pem", "peer.key")
-DATA_NAME = "data"
 SYSTEM = "system"
 """The identifier of the cluster that stores a fleet's control state."""
 DAY_SECONDS = 86_400
 RESERVE_BYTES = 2 << 20
 _RESERVE_STEP_BYTES = 64 << 10
 _TEMPORARY = ".tmp"
+_NODE_FILE_MODE = 0o644
+"""The node may run as another user. The mode of the cluster's directory keeps everyone else out."""
 
 Status = Literal["PENDING_SETUP", "CREATING", "ACTIVE", "FAILED", "PENDING_DELETE", "DELETING"]
 """A cluster that sleeps is also ACTIVE, because AWS's waiters accept nothing else."""
@@ -151,6 +155,11 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     membership: Membership | None = None
 
     @property
+    def owner(self) -> str:
+        """Return a name that the clusters have in common which may share a Unix user."""
+        return SYSTEM if self.identifier == SYSTEM else self.account
+
+    @property
     def takes_clients(self) -> bool:
         """Check whether the cluster may be woken."""
         return self.status in ("ACTIVE", "PENDING_DELETE")
@@ -170,6 +179,9 @@ class ClusterStore:
 
     The constructor reads the records and finishes interrupted writes. It logs and skips a damaged record, so that the
     other clusters stay available. All methods that write raise OSError, and do their work in a thread.
+
+    Attributes:
+        isolation: None unless the setting `isolate_accounts` is on.
     """
 
     def __init__(self, settings: ServiceSettings) -> None:
@@ -184,8 +196,16 @@ class ClusterStore:
         for directory in list(self._root.iterdir()):
             try:
                 self._load(directory)
-            except (OSError, ValueError) as error:
+            except (OSError, ValueError, RecursionError) as error:  # a tenant can nest directories without limit
                 logger.error("the cluster in %s is unavailable: %s", directory, error)
+        owners = {self.directory(each.identifier): each.owner for each in self.all()}
+        self.isolation = Isolation(settings, owners) if settings.isolate_accounts else None
+        if self.isolation is None and any(map(user_of_cluster, owners)):
+            refusal = ConfigError(f"the clusters in {settings.directory} belong to the users of isolated accounts")
+            refusal.next_step = (
+                f"Set isolate_accounts, or run as root: chown -R {os.geteuid()}:{os.getegid()} {self._root}"
+            )
+            raise refusal
         self._fill_reserve()
 
     def get(self, identifier: str) -> Cluster | None:
@@ -230,6 +250,8 @@ class ClusterStore:
         directory, old = self.directory(cluster.identifier), self.get(cluster.identifier)
         if old is None:
             await asyncio.to_thread(_create, directory, cluster)
+            if self.isolation is not None:
+                self.isolation.admit(directory, cluster.owner)
         else:
             await asyncio.to_thread(self._replace, directory, cluster, with_policy=cluster.policy != old.policy)
         self._clusters[cluster.identifier] = cluster
@@ -266,6 +288,9 @@ class ClusterStore:
         policy = directory / POLICY_NAME
         if not policy.exists() or policy.read_bytes() != cluster.policy.encode():
             _write(directory, cluster, with_policy=True)
+        if self._settings.isolate_accounts:  # earlier releases wrote these with mode 0600
+            for name in (POLICY_NAME, *(CREDENTIAL_NAMES if cluster.membership is not None else ())):
+                (directory / name).chmod(_NODE_FILE_MODE)
         self._clusters[cluster.identifier] = cluster
 
 
@@ -279,6 +304,8 @@ def _write(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
     # All files are written before any is renamed, so that a full disk changes none.
     for name, content in contents.items():
         with (directory / (name + _TEMPORARY)).open("wb") as file:
+            if name != RECORD_NAME:
+                os.fchmod(file.fileno(), _NODE_FILE_MODE)
             file.write(content)
             file.flush()
             os.fsync(file.fileno())

@@ -24,6 +24,7 @@ from deploy.backup.planning import RestorePoint
 from deploy.backup.restore import restore, restore_base_only
 from deploy.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable
 from deploy.config import Config
+from deploy.confinement import enter_from_environment
 from deploy.keys.directory import unlock_for_command
 from deploy.keys.fscrypt import read_wrapped_key, remove_key
 from deploy.service.clusters import CopyOrder, Failure
@@ -62,8 +63,9 @@ def copy(order: CopyOrder) -> None:
     try:
         restore(target.with_kms_keys(), config, point, is_recent=False, progress=lambda *_: None)
     except BeforeFirstEvent:
-        shutil.rmtree(order.data_directory)
-        fsync_directory(Path(order.data_directory).parent)
+        for path in Path(order.data_directory).iterdir():  # an account's user cannot remove the directory itself
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        fsync_directory(order.data_directory)
 
 
 def _exit_with_service() -> None:
@@ -73,6 +75,7 @@ def _exit_with_service() -> None:
 
 def main() -> None:
     """Carry out the order on standard input."""
+    enter_from_environment()
     order = msgspec.json.decode(sys.stdin.buffer.readline(), type=CopyOrder)
     threading.Thread(target=_exit_with_service, daemon=True).start()
     os.nice(10)

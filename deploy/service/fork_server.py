@@ -2,6 +2,8 @@
 
 It has no thread, event loop or open RocksDB, none of which would survive a fork. The kernel kills it when the service
 exits, and its clusters when it exits, so no process outlives a killed service.
+
+Every child inherits its memory, so it never reads anything about a cluster: each child reads its own `Start`.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ import asyncio
 import contextlib
 import gc
 import importlib
+import logging
 import math
 import os
 import pkgutil
@@ -20,12 +23,18 @@ import time
 import traceback
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Literal, NoReturn
 
-from deploy.service.channel import Forked, Message, Start, Stopped, Stopping
+from deploy.confinement import Confinement, enter
+from deploy.keys.fscrypt import read_wrapped_key, remove_key
+from deploy.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked, Message, Start, Stopped, Stopping
+from deploy.service.isolation import DATA_NAME, release
 from frontend.offload.channel import PICKLE, Channel
 from frontend.offload.child_process import ChildProcess
 from journal.errors import BorealError
+
+logger = logging.getLogger(__name__)
 
 HEALTHY_SECONDS = 10.0
 """A process that has been ready for this long ends a series of failures."""
@@ -65,6 +74,7 @@ class Child:
     ready_at: float = math.inf
     kill_at: float = math.inf
     due_at: float | None = None
+    confinement: Confinement | None = None
 
     @property
     def is_healthy(self) -> bool:
@@ -73,16 +83,29 @@ class Child:
 
     async def messages(self) -> AsyncIterator[Message]:
         """Yield its messages until it exits, after applying those about its start and its end."""
-        while (message := (await self.channel.receive())[0]) is not None:
+        while (message := await self._receive()) is not None:
             match message:
-                case Forked():
+                case Forked() if not self.pid:  # only the first is sent before any tenant's code can run
                     self.pid = message.pid
                 case Stopping():
                     self.phase = "stopping"
                 case Stopped(wake_at):
                     self.due_at = math.inf if wake_at is None else time.monotonic() + wake_at - time.time()
             yield message
+        if self.confinement is not None:
+            self.phase = "stopping"
+            await release(self.confinement)
+            await asyncio.to_thread(_lock, Path(self.confinement.directory, DATA_NAME))
         self.channel.close()
+
+    async def _receive(self) -> Message | None:
+        try:
+            message: Message | None = (await self.channel.receive())[0]
+        except (ValueError, RecursionError) as error:
+            logger.error("killing process %d, which has sent an invalid message: %.200s", self.pid, error)
+            self._kill()
+            return None
+        return message
 
     def stop(self, seconds_max: float) -> None:
         """Ask it to drain and exit within this time."""
@@ -92,23 +115,40 @@ class Child:
     def kill_if_hung(self, now: float) -> bool:
         """Kill it if `kill_at` has passed, and return whether it had."""
         # An unread message means that it was this process that stalled, for example after Ctrl-Z.
-        if now < self.kill_at or self.channel.has_input():
+        may_be_flooding = self.confinement is not None and self.phase == "stopping"
+        if now < self.kill_at or (self.channel.has_input() and not may_be_flooding):
             return False
+        self._kill()
+        return True
+
+    def _kill(self) -> None:
         self.phase, self.kill_at = "stopping", math.inf
-        if self.pid:
+        if self.confinement is not None:
+            # Another process may have the channel by now, and a neighbor the ID. `messages` kills the control group.
+            self.channel.socket.shutdown(socket.SHUT_RDWR)
+        if self.pid and not (self.confinement and self.confinement.group):
             with contextlib.suppress(ProcessLookupError):  # it has just exited
                 os.kill(self.pid, signal.SIGKILL)
-        return True
+
+
+def _lock(data: Path) -> None:
+    """Lock an encrypted directory, because `release` may have killed the program that does so after a revocation."""
+    try:
+        if read_wrapped_key(data):
+            remove_key(data)
+    except OSError as error:
+        logger.error("could not lock %s: %s", data, error)
 
 
 class ForkServer:
     """The service's handle on the fork server. The constructor starts it, and must run in the main thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, environment: dict[str, str] | None = None) -> None:
+        self._environment = environment
         self._spawn()
 
     def _spawn(self) -> None:
-        self._process = ChildProcess.spawn(PICKLE, __name__, os.getpid())
+        self._process = ChildProcess.spawn(PICKLE, __name__, os.getpid(), environment=self._environment)
 
     async def loaded(self) -> None:
         """Wait until the fork server has loaded everything. Raise ForkServerFailed if it exits instead."""
@@ -123,9 +163,10 @@ class ForkServer:
         if self._process.has_exited():
             self.close()
             self._spawn()
-        channel, theirs = Channel.pair(PICKLE)
+        channel, theirs = Channel.pair(PICKLE if start.config.lifecycle.fork_gateways else SERVICE_CODEC)
         with theirs:
-            self._process.channel.offer(start, theirs)
+            channel.send(start)
+            self._process.channel.offer(True, theirs)
         return channel
 
     def close(self) -> None:
@@ -134,11 +175,11 @@ class ForkServer:
 
 
 def main(service: int) -> None:
-    """Fork a process for each `Start` from the parent process `service`, for as long as that lives."""
+    """Fork a process for each socket from the parent process `service`, for as long as that lives."""
     gc.disable()
     from deploy.service.cluster_process import run_cluster
     from deploy.service.gateway_process import run_gateway
-    from journal.system.linux import exit_with_parent
+    from journal.system.linux import allow_inspection, exit_with_parent
 
     exit_with_parent(service)
     _preload()
@@ -147,29 +188,35 @@ def main(service: int) -> None:
     orders, pid = Channel.to_parent(PICKLE), os.getpid()
     orders.offer(Forked(pid))
 
-    def child(start: Start, end: socket.socket) -> NoReturn:
+    def child(end: socket.socket) -> NoReturn:
         try:
             exit_with_parent(pid)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             orders.close()
+            start: Start = Channel(end, PICKLE).read()[0]
+            is_gateway = start.config.lifecycle.fork_gateways
             end.setblocking(False)
-            channel = Channel(end, PICKLE)
+            channel = Channel(end, PICKLE if is_gateway else CLUSTER_CODEC)
             channel.offer(Forked(os.getpid()))
-            (run_gateway if start.config.lifecycle.fork_gateways else run_cluster)(start, channel)
+            if start.confinement is not None:
+                os.setsid()  # a process may send SIGCONT to any other in its session
+                enter(start.confinement)
+                allow_inspection()  # local commands reach its sockets through /proc
+                exit_with_parent(pid)
+            (run_gateway if is_gateway else run_cluster)(start, channel)
         except BaseException:
             traceback.print_exc()
         os._exit(1)
 
     while True:
-        start, end = orders.read()
-        if not isinstance(start, Start) or end is None:
+        if (end := orders.read()[1]) is None:
             return
         with end:
             try:
                 if not os.fork():
-                    child(start, end)
+                    child(end)
             except OSError as error:
-                print(f"could not fork a node for {start.config.node.data_directory}: {error}", file=sys.stderr)
+                print(f"could not fork a node: {error}", file=sys.stderr)
 
 
 def _preload() -> None:

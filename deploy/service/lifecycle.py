@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from deploy.admin.api import ControlError, RetentionOrder, send_admin_request
 from deploy.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, Failure, Source
+from deploy.service.isolation import command_environment, read_end
 from deploy.service.supervisor import Supervisor
 from frontend.errors import SqlError
 from journal.errors import BorealError
@@ -32,7 +33,6 @@ COPIES_MAX = 2
 """How many copies are made at a time. The others wait in status CREATING."""
 RETRY_SECONDS = 10.0
 SCRATCH_NAME = "scratch"
-_ROOT = Path(__file__).parents[2]
 
 
 class Lifecycle:
@@ -124,28 +124,33 @@ class Lifecycle:
             config.segments.journal_segment_bytes,
             config.encryption.kms_key,
         )
-        path = os.pathsep.join(filter(None, [str(_ROOT), os.environ.get("PYTHONPATH")]))
+        isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
+        if isolation is not None:
+            os.chown(order.scratch_directory, isolation.user_id(cluster.owner), -1)
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.
-        async with self._supervisor.awake(source.identifier):
+        async with (
+            self._supervisor.awake(source.identifier),
+            command_environment(isolation, directory, cluster.owner) as environment,
+        ):
             process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "deploy.service.copy_process"),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
-                env=os.environ | {"PYTHONPATH": path},
+                env=environment,
                 start_new_session=True,  # Ctrl-C must not turn the copy into a failure
             )
             assert process.stdin is not None
             assert process.stdout is not None
             try:
                 process.stdin.write(msgspec.json.encode(order) + b"\n")
-                output = await process.stdout.read()
+                output = await read_end(process.stdout)
                 status = await process.wait()
             finally:
                 with contextlib.suppress(ProcessLookupError):
                     process.kill()
                 await process.wait()
         if status == os.EX_TEMPFAIL:
-            raise ControlError(output.decode().strip())
+            raise ControlError(output.decode(errors="replace").strip())
         if status:
             return Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}")
         return msgspec.json.decode(output, type=Failure) if output else None

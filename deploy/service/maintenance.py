@@ -19,6 +19,7 @@ import msgspec
 
 from deploy.keys.fscrypt import remove_key
 from deploy.service.clusters import DATA_NAME, Cluster, ClusterStore
+from deploy.service.isolation import command_environment, read_end
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
 from deploy.service.wake_file import read_position
@@ -33,7 +34,6 @@ COMMAND_SECONDS_MAX = 12 * 3600.0
 STOP_SECONDS_MAX = 2.0
 MESSAGE_LENGTH_MAX = 1000
 _POLL_SECONDS = 0.05
-_ROOT = Path(__file__).parents[2]
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -109,6 +109,11 @@ class Maintenance:
     def _data(self, cluster: Cluster) -> Path:
         return self._store.directory(cluster.identifier) / DATA_NAME
 
+    async def _run(self, cluster: Cluster, *words: str, target: str = "") -> str:
+        directory = self._store.directory(cluster.identifier)
+        async with command_environment(self._store.isolation, directory, cluster.owner, target) as environment:
+            return await _run_command(environment, *words)
+
     async def _back_up(self, cluster: Cluster, last: Outcome) -> Outcome:
         settings, data = self._settings, self._data(cluster)
         # A cluster that joins a fleet becomes another database, which its earlier backup would refuse.
@@ -118,9 +123,11 @@ class Maintenance:
         if not last.error and (abs(time.time() - last.at) < settings.backup_seconds or "" != content == last.content):
             return last
         recipients = [f"--encrypt-to={each}" for each in settings.backup_encrypt_to]
-        error = await _run_command("backup", "take", target, f"--data={data}", *recipients)
+        error = await self._run(cluster, "backup", "take", target, f"--data={data}", *recipients, target=target)
         if not error and settings.backup_keep_days and position != 0:
-            error = await _run_command("backup", "expire", target, f"--keep={settings.backup_keep_days}")
+            error = await self._run(
+                cluster, "backup", "expire", target, f"--keep={settings.backup_keep_days}", target=target
+            )
         return Outcome(time.time(), error, content)
 
     async def _verify(self, cluster: Cluster, last: Outcome) -> Outcome:
@@ -132,7 +139,7 @@ class Maintenance:
         is_due = abs(time.time() - (last.at or cluster.created_at)) >= self._settings.verify_seconds
         if not is_due or is_needed() or not read_position(data.parent):
             return last
-        command = asyncio.create_task(_run_command("verify", f"--data={data}"))
+        command = asyncio.create_task(self._run(cluster, "verify", f"--data={data}"))
         try:
             while not (is_needed() or command.done()):
                 await asyncio.wait([command], timeout=_POLL_SECONDS)
@@ -151,19 +158,21 @@ def _read(file: Path) -> Outcome:
         return Outcome()
 
 
-async def _run_command(*words: str) -> str:
+async def _run_command(environment: dict[str, str], *words: str) -> str:
     """Run a `boreal` command. Return "" if it succeeds, and otherwise the end of its output."""
-    path = os.pathsep.join(filter(None, [str(_ROOT), os.environ.get("PYTHONPATH")]))
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", "-m", "deploy.cli.background", str(os.getpid()), *words),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.STDOUT,
-        env=os.environ | {"PYTHONPATH": path},
+        env=environment,
         start_new_session=True,  # Ctrl-C must not be recorded as a failure
     )
+    assert process.stdout is not None
     try:
-        output = (await asyncio.wait_for(process.communicate(), COMMAND_SECONDS_MAX))[0].decode(errors="replace")
+        async with asyncio.timeout(COMMAND_SECONDS_MAX):
+            output = (await read_end(process.stdout)).decode(errors="replace")
+            await process.wait()
     except TimeoutError:
         return f"it did not finish within {COMMAND_SECONDS_MAX:g} s"
     finally:

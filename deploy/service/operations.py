@@ -329,7 +329,9 @@ class Operations:
     async def _key_problem(self, cluster: Cluster) -> str:
         """Ask the KMS, and return why the cluster's key cannot be used, or ""."""
         data = self._store.directory(cluster.identifier) / DATA_NAME
-        checked = asyncio.get_running_loop().run_in_executor(self._kms_threads, check_access, data, cluster.kms_key)
+        checked = asyncio.get_running_loop().run_in_executor(
+            self._kms_threads, check_access, data, cluster.kms_key, not self._settings.isolate_accounts
+        )
         try:
             await asyncio.wait_for(checked, KMS_SECONDS_MAX)
         except EncryptionError as error:

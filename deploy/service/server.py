@@ -34,6 +34,7 @@ from deploy.node.process import keep_watchdog
 from deploy.service.api import Calls, serve_api
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
+from deploy.service.isolation import public_environment
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.maintenance import Maintenance
 from deploy.service.metrics import ServiceMetrics
@@ -106,7 +107,8 @@ def run_service(
     prepare_directory(settings)
     system.raise_file_limit()
     logs.configure(settings.log_level, settings.log_format)
-    with lock(settings.directory), contextlib.closing(ForkServer()) as forks:
+    environment = public_environment() if settings.isolate_accounts else None
+    with lock(settings.directory), contextlib.closing(ForkServer(environment)) as forks:
         asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
 
 
@@ -136,6 +138,12 @@ async def _serve(
         )
         files = _certificates(settings)
         store = ClusterStore(settings)
+        if store.isolation is not None:
+            from deploy.service.broker import serve_broker
+
+            closing.enter_context(serve_broker(settings, store, store.isolation))
+        else:
+            logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
         lifecycle, fleet = Lifecycle(store, supervisor), None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -16,6 +17,7 @@ from frontend.wire.auth.policies import Memberships, parse_memberships
 ACCESS_KEYS_NAME = "access-keys.json"
 ADDRESSES_NAME = "addresses.json"
 FLEET_KEY_NAME = "fleet.key"
+CLUSTER_MEMORY_BYTES_MIN = 256 << 20
 
 CLUSTER_DEFAULTS: dict[str, Any] = {
     "cache_bytes": 32 << 20,
@@ -92,6 +94,12 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         wakes_per_second_max: Maximum rate at which clusters are woken. The others wait in order of arrival.
         wake_seconds_max: How long a client waits for its cluster to wake before it gets an error.
         cluster_settings: Node settings for all clusters, such as `cache_bytes`. Only the TOML file can set them.
+        isolate_accounts: Run the clusters of each account as a Unix user of its own, and each cluster in a control
+            group (see docs/guides/isolation.md). The systemd unit turns this on. The next three settings require it.
+        cluster_memory_bytes_max: Limit on the memory of a cluster's processes. 0 means a quarter of this host's.
+        cluster_cpu_percent_max: Limit on a cluster's CPU time, in percent of one core. With 0, a cluster may use idle
+            cores, and busy clusters get equal shares.
+        cluster_tasks_max: Limit on a cluster's processes and threads.
         log_level, log_format: As for a node. They also apply to the clusters, whose records name the cluster.
         clusters_max: Maximum number of clusters, of all accounts together.
         kms_key: The key that encrypts new clusters which name none (see docs/guides/encryption.md). Empty means that
@@ -132,6 +140,10 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     wakes_per_second_max: Annotated[float, Meta(ge=0.1, le=1000)] = 20.0
     wake_seconds_max: Annotated[float, Meta(ge=0.1, le=600)] = 30.0
     cluster_settings: dict[str, Any] = {}
+    isolate_accounts: bool = False
+    cluster_memory_bytes_max: Annotated[int, Meta(ge=0)] = 0
+    cluster_cpu_percent_max: Annotated[int, Meta(ge=0, le=100_000)] = 0
+    cluster_tasks_max: Annotated[int, Meta(ge=32, le=32_768)] = 512
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: LogFormat = "text"
     clusters_max: Positive = 10_000
@@ -197,10 +209,20 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         """Return the VPCs and organizations that policies refer to."""
         return parse_memberships(self.source_vpcs, self.organizations)
 
+    @property
+    def cluster_memory_limit_bytes(self) -> int:
+        """Return the memory limit of an isolated cluster."""
+        return self.cluster_memory_bytes_max or os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 4
+
     def cluster_config(self) -> Config:
         """Return the node settings that all clusters share. Raise ConfigError if `cluster_settings` is invalid."""
         for name in self.cluster_settings.keys() - CLUSTER_TUNABLE:
             raise ConfigError(f"cluster_settings: {name} is not one of {', '.join(sorted(CLUSTER_TUNABLE))}")
+        for name in ("cluster_memory_bytes_max", "cluster_cpu_percent_max", "cluster_tasks_max"):
+            if not self.isolate_accounts and getattr(self, name) != getattr(ServiceSettings(), name):
+                raise ConfigError(f"{name} requires isolate_accounts")
+        if 0 < self.cluster_memory_bytes_max < CLUSTER_MEMORY_BYTES_MIN:
+            raise ConfigError(f"cluster_memory_bytes_max must be 0 or at least {CLUSTER_MEMORY_BYTES_MIN}")
         tls = LocalTls.of(self.tls_directory)
         shared = {
             **CLUSTER_DEFAULTS,

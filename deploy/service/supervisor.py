@@ -25,9 +25,11 @@ from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from deploy.service.activity import ClusterActivity
 from deploy.service.channel import Activity, Cancel, Client, Demand, PeerSocket, Reload, Sleep, Start, Status, Wake
-from deploy.service.clusters import Cluster, ClusterStore
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
 from deploy.service.wake_file import LAG_NAME, read_wake_time
@@ -230,8 +232,14 @@ class Supervisor:
 
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""
-        for process in self._processes.values():
-            process.channel.offer(Reload())
+        for identifier, cluster in self._clusters.items():
+            if cluster.process is not None and (record := self._store.get(identifier)) is not None:
+                try:
+                    if (isolation := self._store.isolation) is not None:
+                        isolation.node_config(self._store.node_config(record), is_system=identifier == SYSTEM)
+                except OSError as error:
+                    logger.error("cluster %s: could not renew its certificate: %s", identifier, error)
+                cluster.process.channel.offer(Reload())
 
     async def remove(self, identifier: str) -> None:
         """Stop the node until another record of it is saved. Return when its files are no longer in use."""
@@ -409,6 +417,10 @@ class Supervisor:
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
+            if (isolation := self._store.isolation) is not None:
+                config = isolation.node_config(config, is_system=record.identifier == SYSTEM)
+                confinement = isolation.confine(self._store.directory(record.identifier), record.owner)
+                start = replace(start, config=config, confinement=confinement)
             process = _Process(
                 self._forks.fork(start), number, demand="active" if has_demand else "none", key_numbers=key_numbers
             )
@@ -416,6 +428,7 @@ class Supervisor:
             self._failed(cluster, f"could not start its process: {error}")
         else:
             cluster.process = self._processes[number] = process
+            process.confinement = start.confinement
             cluster.due_at = math.inf  # the process keeps track of it
             process.following = self._loop.create_task(self._follow(cluster, process))
         self._changed()
@@ -430,6 +443,8 @@ class Supervisor:
                 process.sleep_at, process.demand = message.sleep_at, message.demand
                 process.is_paused = message.is_paused
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)
+                if process.confinement is not None:  # a forged figure must not keep all other clusters asleep
+                    process.private_bytes = min(process.private_bytes, self._settings.cluster_memory_limit_bytes)
                 process.ready_at = min(process.ready_at, time.monotonic())
                 process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
                 if process.phase == "starting" or message.is_refusal:

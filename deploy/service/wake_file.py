@@ -4,26 +4,39 @@ It holds a Unix time. A process writes 0 before it starts its node. After a clea
 is next due, or deletes the file if none will be. A cluster that was killed is therefore woken immediately.
 
 The empty file `peers-lag` exists if a member may have lacked commits when this node's demand last ended. The file
-`position` has the journal position at its last clean stop.
+`position` has the journal position at its last clean stop. A confined process has the service write all three.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Annotated, Final, Literal
 
+from msgspec import Meta
+
+from deploy import confinement
 from journal.durable_files import replace_file
 
-NAME = "wake-at"
-LAG_NAME = "peers-lag"
-POSITION_NAME = "position"
+NAME: Final = "wake-at"
+LAG_NAME: Final = "peers-lag"
+POSITION_NAME: Final = "position"
+Name = Literal["wake-at", "peers-lag", "position"]
+Content = Annotated[str, Meta(pattern=r"^[0-9.]{0,40}\n?\Z")]
+
+
+def write_note(directory: Path, name: Name, content: Content | None) -> None:
+    """Replace one of the files, or delete it if `content` is None. Raise OSError on failure."""
+    if confinement.current:
+        confinement.call(type(None), "write_note", name, content)
+    elif content is None:
+        (directory / name).unlink(missing_ok=True)  # losing the deletion only causes a needless wake-up
+    else:
+        replace_file(directory / name, content.encode())
 
 
 def write_wake_time(directory: Path, wake_at: float | None) -> None:
     """Record when the cluster must run again; None means only for a client. Raise OSError on failure."""
-    if wake_at is None:
-        (directory / NAME).unlink(missing_ok=True)  # losing the deletion only causes a needless wake-up
-    else:
-        replace_file(directory / NAME, b"%f\n" % wake_at)
+    write_note(directory, NAME, None if wake_at is None else f"{wake_at:f}\n")
 
 
 def read_wake_time(directory: Path) -> float | None:
@@ -38,7 +51,7 @@ def read_wake_time(directory: Path) -> float | None:
 
 def write_position(directory: Path, position: int) -> None:
     """Record the position at a clean stop, before the time. Raise OSError on failure."""
-    replace_file(directory / POSITION_NAME, b"%d\n" % position)
+    write_note(directory, POSITION_NAME, f"{position}\n")
 
 
 def read_position(directory: Path) -> int | None:
@@ -51,7 +64,4 @@ def read_position(directory: Path) -> int | None:
 
 def write_lag(directory: Path, *, has_lagging_peers: bool) -> None:
     """Record whether a member lacks commits. Raise OSError on failure."""
-    if has_lagging_peers:
-        replace_file(directory / LAG_NAME, b"")
-    else:
-        (directory / LAG_NAME).unlink(missing_ok=True)
+    write_note(directory, LAG_NAME, "" if has_lagging_peers else None)

@@ -30,10 +30,15 @@ BUFFER_BYTES_MIN = 128 << 10
 
 
 class Codec(NamedTuple):
-    """How one end encodes the messages that it sends, and decodes those that it receives."""
+    """How one end encodes the messages that it sends, and decodes those that it receives.
+
+    Attributes:
+        untrusted_bytes_max: If set, the sender may be hostile: a longer frame is an error, and sockets are dropped.
+    """
 
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
+    untrusted_bytes_max: int = 0
 
 
 PICKLE = Codec(partial(pickle.dumps, protocol=pickle.HIGHEST_PROTOCOL), pickle.loads)
@@ -161,10 +166,13 @@ class Channel:
         Raises:
             BlockingIOError: Nothing has arrived. The next call continues with the same frame.
             EOFError: The other end is closed.
+            ValueError: The frame is longer than the codec allows.
         """
         while len(self._header) < HEADER_BYTES:
             self._header += self._read(HEADER_BYTES - len(self._header))
             self._missing_bytes = int.from_bytes(self._header[1:])
+        if 0 < self._codec.untrusted_bytes_max < self._missing_bytes:
+            raise ValueError(f"a frame has {self._missing_bytes} bytes")
         if self._missing_bytes:
             self._parts.append(self._read(min(self._missing_bytes, PART_BYTES_MAX)))
             self._missing_bytes -= len(self._parts[-1])
@@ -177,7 +185,9 @@ class Channel:
     def _read(self, bytes_max: int) -> bytes:
         """Read within one frame. Reading ahead would hide the next one from the event loop, and take its socket."""
         try:
-            data, descriptors, _, _ = socket.recv_fds(self.socket, bytes_max, 1)
+            data, descriptors, _, _ = socket.recv_fds(
+                self.socket, bytes_max, 0 if self._codec.untrusted_bytes_max else 1
+            )
         except ConnectionResetError:  # The other process has left messages unread. Its own may still be queued.
             return self._read(bytes_max)
         if not data:

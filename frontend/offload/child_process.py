@@ -34,7 +34,9 @@ class ChildProcess:
         self._spawned = spawned
 
     @classmethod
-    def spawn(cls, codec: Codec, module: str, *arguments: int | str) -> ChildProcess:
+    def spawn(
+        cls, codec: Codec, module: str, *arguments: int | str, environment: dict[str, str] | None = None
+    ) -> ChildProcess:
         """Run `main(*arguments)` of a module in a new interpreter; see `Channel.to_parent`. May raise OSError."""
         program = f"import sys; sys.path[:] = sys.argv[1:]; import {module} as it; it.main(*{arguments!a})"
         channel, theirs = Channel.pair(codec)
@@ -43,6 +45,7 @@ class ChildProcess:
                 [sys.executable, "-c", program, *sys.path],
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
+                env=environment,
                 start_new_session=True,  # Ctrl-C is for the parent, which ends its children in order.
             )
         return cls(spawned.pid, channel, spawned)

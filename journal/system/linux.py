@@ -102,7 +102,8 @@ def user_of(connected: socket.socket) -> int | None:
 
 # ── processes and clocks ──────────────────────────────────────────────────────────────────────────────────────────────
 
-_PR_SET_PDEATHSIG = 1
+_PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS = 1, 4, 38
+_CAPABILITY_VERSION = 0x20080522
 _prctl = _libc.prctl
 adjtimex: Callable[[Any], int] | None = getattr(ctypes.CDLL(None), "adjtimex", None)
 
@@ -206,6 +207,31 @@ def exit_with_parent(parent: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)  # The parent exited before the prctl call took effect.
+
+
+def become_user(user_id: int) -> None:
+    """Take this user and group ID for good, without capabilities or other groups. Raise OSError on failure.
+
+    This cancels `exit_with_parent`. The user's other processes cannot inspect this one until `allow_inspection`.
+    """
+    if len(os.listdir("/proc/self/task")) > 1 and os.geteuid():
+        raise OSError("other threads would keep their capabilities")
+    os.setgroups([])
+    os.setresgid(user_id, user_id, user_id)
+    os.setresuid(user_id, user_id, user_id)
+    # The kernel clears the capabilities only of a process that was root.
+    header, zero = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION, 0)), ctypes.c_ulong(0)
+    if (
+        _prctl(_PR_SET_DUMPABLE, zero)
+        or _libc.capset(header, bytes(24))
+        or _prctl(_PR_SET_NO_NEW_PRIVS, ctypes.c_ulong(1), zero, zero, zero)
+    ):
+        raise OSError(ctypes.get_errno(), "could not give up the capabilities")
+
+
+def allow_inspection() -> None:
+    """Give this process's files in /proc to its user again, after `become_user`."""
+    _prctl(_PR_SET_DUMPABLE, ctypes.c_ulong(1))
 
 
 def limit_memory(bytes_max: int) -> None:

@@ -11,6 +11,7 @@ the signature has been verified, and an unknown role gets the same error as an u
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -38,6 +39,7 @@ class IamLogin:
         policy_file: The cluster policy, which is read for each check, or None if there is none.
         region, endpoint: The region and the host name that tokens must be signed for.
         accepts_passwords: A role's password can take the place of a token.
+        verify_signature: Replaced in a process that may not know the keys' secrets.
     """
 
     keys: AccessKeys
@@ -47,6 +49,7 @@ class IamLogin:
     endpoint: str
     memberships: Memberships = NO_MEMBERSHIPS
     accepts_passwords: bool = False
+    verify_signature: Callable[[str, AccessKeys, str], SignedToken] = verify_token
 
     def is_password(self, text: str) -> bool:
         """Check whether a client's secret is to be verified as a password."""
@@ -69,7 +72,7 @@ class IamLogin:
         The credential counts as revoked as soon as the same login would be refused for any reason but expiry.
         """
         try:
-            token = verify_token(text, self.keys, self.region)
+            token = self.verify_signature(text, self.keys, self.region)
         except NotSigned:
             raise AccessDenied("the password is not an IAM token") from None
         except InvalidSignature as error:
