@@ -5,7 +5,7 @@
                       REQUEST    (verb, arguments); the worker blocks until the response arrives
                       READS      at the end: additions to the read set
                       LOCKS, WRITES, RESULT   on success: acquired locks, writes, and the return value
-                      FAILURE    on failure: the error, preceded by LOCKS if it is a lock conflict
+                      FAILURE    on failure: the error, preceded by LOCKS if the statement may be retried
     node ──▶ worker   ANSWER     (True, value) or (False, error)
 
 **Complete messages.** A worker may be killed at any time. If the client had received half a message, it would read the

@@ -301,7 +301,7 @@ class WorkerSide:
         if isinstance(end, DamagedView) and end.is_proven:
             self.ask("damage", str(end))
         transaction = self._session.block.transaction
-        if transaction is not None and transaction.has_remote_locks and isinstance(end, SqlError):
+        if transaction and transaction.takes_locks and not transaction.results_sent and isinstance(end, SqlError):
             self._send_locks()  # The error is not final if the statement should have waited for one of them.
         self._node.send(ipc.describe_error(_error(end)), ipc.FAILURE)
 

@@ -47,6 +47,19 @@ def confirm_locks(transaction: Transaction) -> None:
         transaction.lock_manager.confirm(transaction)
 
 
+def has_locked_outdated_row(transaction: Transaction, start: int, snapshot: int) -> bool:
+    """Check whether a lock after the first `start`, other than a KEY SHARE, is on a row changed since `snapshot`."""
+    if (table := transaction.lock_manager) is None:
+        return False
+    keys = [
+        key
+        for key in transaction.locked_keys[start:]
+        if isinstance(key, bytes)
+        and (table.held.get(key) is transaction or table.shares.get(key, {}).get(transaction) == locking.SHARE)
+    ]
+    return bool(keys) and transaction.store.changed(keys, snapshot, NEWEST)
+
+
 def end_retries(transaction: Transaction) -> None:
     """Confirm the running statement's locks, and set `results_sent`. Call this in a task.
 
@@ -55,9 +68,7 @@ def end_retries(transaction: Transaction) -> None:
     """
     count = len(transaction.locked_keys)
     confirm_locks(transaction)
-    held = transaction.lock_manager.held if transaction.lock_manager is not None else {}
-    granted = [key for key in transaction.locked_keys[count:] if isinstance(key, bytes) and key in held]
-    if granted and transaction.store.changed(granted, transaction.snapshot, NEWEST):
+    if has_locked_outdated_row(transaction, count, transaction.snapshot):
         raise locking.MustRetry
     transaction.results_sent = True
 

@@ -15,6 +15,7 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.session.commands import routines
 from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal, Rows
@@ -59,8 +60,7 @@ def _opened(
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
     planned = client.services.planner.plan_inner(client.context, query, arguments)
-    if client.block.draft is not None:
-        client.block.draft.require_tables_of(client.block.current().snapshot, planned.relations)
+    view = routines.of(client).view_for_cursor(planned)
     if planned.bound.writes:
         _check_locking(node, query)
     code = 1 if node.binary else 0
@@ -69,10 +69,7 @@ def _opened(
     portal.created_us = postgres_now()
     portal.scroll = node.scroll is not False and not planned.bound.writes
     portal.level = len(client.block.savepoints)
-    if planned.writes:
-        yield from client.portals.gather(portal)
-    else:
-        client.portals.start(portal, incremental=True)
+    yield from client.portals.start(portal, view)
     if portal.scroll or node.hold:
         portal.kept = SpilledRows(client.limits.files)
     if node.hold:

@@ -31,6 +31,7 @@ from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast.base import nodes
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
@@ -341,8 +342,11 @@ def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> l
 
 
 def _value(client: Client, argument: ast.Expression, state: ExecutionState, type_oid: int) -> Any:
-    """Evaluate an argument of EXECUTE, cast to the parameter's type."""
-    return client.services.planner.plan_cast(client.context, argument, type_oid).compiled.run_inline(state)[0][0]
+    """Evaluate an argument of EXECUTE, cast to the parameter's type. Raise 0A000 if it has a subquery."""
+    planned = client.services.planner.plan_cast(client.context, argument, type_oid)
+    if any(isinstance(node, ast.Select) for node in nodes(argument)):  # `Runner.transaction_for` has not admitted it.
+        raise SqlError("0A000", "cannot use subquery in EXECUTE parameter")
+    return planned.compiled.run_inline(state)[0][0]
 
 
 def _check_arguments(node: ast.Execute, count: int) -> None:

@@ -80,9 +80,7 @@ def plan(
         node = services.planner.parse(statement.sql)[0].statement
         planned = services.planner.plan_node(context, node, bound.parameters)
         require_same_columns(bound.columns, planned.columns)
-        transaction = block.current()
-        if planned.writes or not transaction.is_read_committed:  # as in `Runner.transaction_for`
-            transaction.depend(planned.relations)
+        client.runner.transaction_for(planned)
         yield from planned.compiled.run(state)
 
     def run_inline(state: ExecutionState) -> list[Any]:

@@ -449,7 +449,7 @@ class SessionRoutines:
 
     def execute(self, query: Query, values: Values) -> Result:
         if self._is_top:
-            result = self._as_statement(partial(self._execute, query, values))
+            result = self._as_statement(partial(self._execute_at_top, query, values))
             if self._block.must_plan_again:
                 self._block.advance_snapshot()
             return result
@@ -459,6 +459,12 @@ class SessionRoutines:
         if not self._is_read_only:  # The statement may have waited while a function that is called next was replaced.
             self._block.advance_nested(self.depth)
         return result
+
+    def _execute_at_top(self, query: Query, values: Values) -> Result:
+        try:
+            return self._execute(query, values)
+        finally:
+            self._view = None  # An IMMUTABLE routine's next statement has a newer snapshot and schema.
 
     def _begin_statement(self) -> None:
         """Under READ COMMITTED, make the routine's next statement see every commit that has been acknowledged."""
@@ -472,8 +478,7 @@ class SessionRoutines:
         planned, record = query.compiled.get(key) or self._plan(query, values, key)
         writes = planned.bound.writes
         if writes and self._is_read_only:
-            command = "SELECT FOR UPDATE" if planned.tag == "SELECT" else planned.bound.command
-            raise SqlError("0A000", f"{command} is not allowed in a non-volatile function")
+            raise _not_volatile(planned)
         if self.tasks.is_attempting or self.tasks.is_running_here:
             state = self._runner.start(planned, values)
         elif writes or planned.uses_sequences:
@@ -485,16 +490,22 @@ class SessionRoutines:
         transaction = state.transaction
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
-            if self._block.draft is not None:
-                self._block.draft.require_tables_of(self._view.snapshot, planned.relations)
-        if writes and transaction.buffer.write_only is not None:
-            raise unsupported("a write by a function that an index or a constraint calls")
         self._effects_count += writes
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
             confirm_locks(transaction)
         self.context.known_scope = 0
         return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
+
+    def view_for_cursor(self, planned: PlannedStatement) -> Reader | None:
+        """Return what a new cursor must read in a STABLE or IMMUTABLE routine, else None. Raise 0A000 if it writes."""
+        if not self._is_read_only:
+            return None
+        if planned.bound.writes:
+            raise _not_volatile(planned)
+        if self._block.statement.is_nested:
+            self._view = self._view or self._block.current().view()
+        return self._view
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
         variables = query.binder_variables(values)
@@ -627,8 +638,10 @@ class SessionRoutines:
         if level:
             if is_ours and is_region_conflict(block, error):
                 raise error
-            if not self._is_top and (conflict := conflict_behind(error, block.current())) is not None:
-                raise conflict
+            if not self._is_top:
+                transaction, start = block.current(), block.savepoints.stack[level - 1]
+                if conflict := conflict_behind(error, transaction, start.lock_count, start.snapshot):
+                    raise conflict
             for _ in block.savepoints.prepare_rollback_to(INTERNAL_SAVEPOINT):
                 self.tick()
             self._client.portals.rolled_back_to(
@@ -717,6 +730,11 @@ def _located(error: Interrupted | ReadFailed | RecursionError | SqlError) -> Sql
         found = (read_error(error) if isinstance(error, ReadFailed) else found).with_traceback(error.__traceback__)
     add_stack(found, sys._getframe() if found.__traceback__ is None else found.__traceback__.tb_frame)
     return found
+
+
+def _not_volatile(planned: PlannedStatement) -> SqlError:
+    command = "SELECT FOR UPDATE" if planned.tag == "SELECT" else planned.bound.command
+    return SqlError("0A000", f"{command} is not allowed in a non-volatile function")
 
 
 def _too_deep() -> SqlError:

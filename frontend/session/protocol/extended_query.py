@@ -56,18 +56,12 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
         if not row_count_max:
             yield from _complete(client, partial(_run_whole, client, portal))
             return
-        if planned.writes:
-            try:
-                yield from client.runner.execute(lambda: _gather(client, portal))
-            except (Exception, Interrupted):
-                portal.failed = True  # After ROLLBACK TO, the plan would continue without its first writes.
-                portal.close()
-                raise
-        else:
-            yield from client.throttle.wait()
-            client.block.next_statement()
-            portal.planned = _plan_of(client, portal)
-            client.portals.start(portal, incremental=True)
+        try:
+            yield from client.runner.execute(partial(_start, client, portal))
+        except (Exception, Interrupted):
+            portal.failed = True  # After ROLLBACK TO, the plan would continue without its first writes.
+            portal.close()
+            raise
     count = 0
     while not portal.finished:
         wanted = min(row_count_max - count, BATCH_ROWS) if row_count_max else BATCH_ROWS
@@ -92,9 +86,10 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
     _send_or_hold(client, tag)
 
 
-def _gather(client: Client, portal: Portal) -> Generator[Signal, None, None]:
+def _start(client: Client, portal: Portal) -> Generator[Signal, None, None]:
+    client.block.current()  # The plan must be for the snapshot's schema.
     portal.planned = _plan_of(client, portal)
-    yield from client.portals.gather(portal)
+    yield from client.portals.start(portal)
 
 
 def _plan_of(client: Client, portal: Portal) -> PlannedStatement:

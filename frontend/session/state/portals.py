@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.executor.state import ExecutionState
     from frontend.sql.plan.logical import Column
+    from frontend.transaction.visibility import Reader
 
 Rows = list[Sequence[Any]]
 
@@ -239,32 +240,28 @@ class Portals:
         portal.level = len(self._block.savepoints)
         self.by_name[portal.name] = portal
 
-    def start(self, portal: Portal, *, incremental: bool) -> None:
-        """Check privileges and start executing the plan of a portal or cursor.
+    def start(self, portal: Portal, view: Reader | None = None) -> Generator[Signal, None, None]:
+        """Check privileges and start the plan of a portal or cursor, as an attempt of `Runner.execute`.
+
+        A plan that may write or lock rows runs to completion and buffers its rows, because it may have to be retried.
+        Any other does not see the writes of the statements that run between its fetches.
 
         Args:
-            incremental: Other statements may run between fetches, and the portal must not see their writes.
+            view: What the plan reads, if not the transaction's current state.
         """
         planned = portal.planned
         assert planned is not None
+        portal.exhausted = portal.failed = False
+        portal.rows = []  # discard the rows of an attempt that hit a lock conflict
         state = portal.state = self._runner.start(planned, portal.parameters)
         planned.check_privileges()
         portal.held_elsewhere = partial(self._held_by_others, portal)
-        if incremental and not planned.writes:
-            state.cursor_view = state.transaction.view()
+        state.cursor_view = view or (None if planned.writes else state.transaction.view())
         portal.iterator = iter(planned.steps(state))
-
-    def gather(self, portal: Portal) -> Generator[Signal, None, None]:
-        """Run a portal that writes or locks rows to completion, and buffer its rows.
-
-        The rows are returned to the client later, because the statement may have to be retried.
-        """
-        portal.exhausted = portal.failed = False
-        portal.rows = []  # discard the rows of an attempt that hit a lock conflict
-        self.start(portal, incremental=True)
-        rows = yield from portal.take(0)
-        portal.close()
-        portal.rows = rows
+        if planned.writes:
+            rows = yield from portal.take(0)
+            portal.close()
+            portal.rows = rows
 
     def _held_by_others(self, portal: Portal) -> tuple[int, int]:
         """Return the bytes held by portals other than `portal`, as (this session, all sessions)."""

@@ -12,8 +12,13 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
-from frontend.transaction.lock_requests import blocking_lock_for, confirm_locks, release_unneeded
-from frontend.transaction.locks import SHARE, UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
+from frontend.transaction.lock_requests import (
+    blocking_lock_for,
+    confirm_locks,
+    has_locked_outdated_row,
+    release_unneeded,
+)
+from frontend.transaction.locks import LOCKS_MAX, SHARE, UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
 from storage.catalog.objects import is_temporary
 from storage.store import NEWEST
 
@@ -54,15 +59,20 @@ class StatementRetry:
         self._connection = connection
         self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
 
-    def wait_if_blocked(self, error: BaseException) -> Generator[Signal, None, bool]:
+    def wait_if_blocked(self, error: BaseException, lock_count: int) -> Generator[Signal, None, bool]:
         """Undo an attempt that ended with `error` and wait until it can be retried. Return False if `error` is final.
 
         A unique or foreign key violation is not final while another transaction is changing the row concerned.
+
+        Args:
+            lock_count: The number of locks that the transaction is known to have held before the attempt.
         """
         conflict = error if isinstance(error, LockConflict) else None
         transaction = self._block.transaction
         if isinstance(error, SqlError) and transaction is not None and not transaction.results_sent:
-            conflict = conflict_behind(error, transaction)
+            if transaction.snapshot == self._block.newest_snapshot:  # None of the rows that it has locked is outdated.
+                lock_count = len(transaction.locked_keys)
+            conflict = conflict_behind(error, transaction, lock_count, transaction.snapshot)
         if conflict is None:
             return False
         yield from self._undo_and_wait(conflict)
@@ -218,20 +228,27 @@ class StatementRetry:
                 row_locks.cancel_wait(waiter)
 
 
-def conflict_behind(error: SqlError, transaction: Transaction) -> LockConflict | None:
+def conflict_behind(error: SqlError, transaction: Transaction, lock_count: int, snapshot: int) -> LockConflict | None:
     """Return the lock that the statement must wait for before `error` can be final, or None.
 
-    With remote locks, the statement has run past requests that may still be refused.
+    With remote locks, the statement has run past requests that may still be refused. Any error may also come from
+    an outdated version of a row that the statement has locked. The retry keeps that lock, so it happens once per row.
+
+    Args:
+        lock_count, snapshot: The transaction's number of locks and its snapshot when the failed work began.
     """
     key, is_duplicate = error.violating_key, error.sqlstate in ("23505", "23P01")
     conflict = None if key is None else blocking_lock_for(transaction, key, is_duplicate=is_duplicate)
-    if not transaction.has_remote_locks or error.sqlstate.startswith(_FINAL_ERRORS):
+    if not transaction.takes_locks or (error.sqlstate.startswith(_FINAL_ERRORS) and not error.is_from_raise):
         return conflict
     try:
         confirm_locks(transaction)
     except LockConflict as refused:
         return refused
-    return None if key is None else blocking_lock_for(transaction, key, is_duplicate=is_duplicate)  # with newer commits
+    if key is not None and transaction.has_remote_locks:
+        conflict = blocking_lock_for(transaction, key, is_duplicate=is_duplicate)  # with newer commits
+    start = max(lock_count, len(transaction.locked_keys) - LOCKS_MAX)  # Other sessions cannot run during the check.
+    return conflict or (MustRetry() if has_locked_outdated_row(transaction, start, snapshot) else None)
 
 
 def _shares_outdated_row(transaction: Transaction, row_locks: LockTable) -> bool:

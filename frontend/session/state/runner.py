@@ -23,7 +23,7 @@ from time import perf_counter, thread_time
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Literal
 
-from frontend.errors import Interrupted, SqlError
+from frontend.errors import Interrupted, SqlError, unsupported
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS
 from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
@@ -146,9 +146,10 @@ class Runner:
         if is_compound:
             block.statement.begin_compound()
         deadline, notices_mark = perf_counter() + RETRY_SECONDS_MAX, notices.mark()
+        lock_count = 0
         try:
-            worker = offloaded_to(after)
-            if after is not None and worker is None and not (yield from retry.wait_if_blocked(after)):
+            worker = None if after is None else offloaded_to(after)
+            if after is not None and worker is None and not (yield from retry.wait_if_blocked(after, 0)):
                 raise after
             while True:
                 counted = meter.read, meter.written
@@ -162,12 +163,13 @@ class Runner:
                         meter.read, meter.written = counted
                     if is_compound and is_region_conflict(block, error) and perf_counter() < deadline:
                         yield from retry.undo_compound()
-                    elif is_compound or not (yield from retry.wait_if_blocked(error)):
+                    elif is_compound or not (yield from retry.wait_if_blocked(error, lock_count)):
                         raise
                 else:
                     if is_compound or not (yield from retry.undo_if_conflicting(deadline)):
                         retry.release_unneeded()
                         return result
+                lock_count = len(block.current().locked_keys)
                 notices.begin_retry(notices_mark)
         finally:
             after = None  # a reference cycle through its traceback would keep the attempt's memory
@@ -278,19 +280,21 @@ class Runner:
         return count if planned.tag == "SELECT" else state.processed
 
     def start(self, planned: PlannedStatement, parameters: Sequence[Any]) -> ExecutionState:
-        """Return a new execution state for `planned.steps`. Raise 25006 if it writes in a read-only transaction."""
-        if self._block.statement.refuses_ddl and (draft := self._block.draft) is not None:
-            _require_whole_partitions(planned, draft)
+        """Return a new execution state for `planned.steps`. Raise the errors of `transaction_for`."""
         self.transaction_for(planned)
         return self.execution(parameters)
 
     def transaction_for(self, planned: PlannedStatement) -> Transaction:
-        """Return the current transaction, and record its dependency on the plan's relations.
+        """Admit a plan that starts in a task or a routine, and return the transaction, which now depends on it.
 
         Raises:
-            SqlError: 25006 if the plan writes or locks rows and the transaction is read-only.
+            MustRetry: The plan's relations are newer than the snapshot.
+            SqlError: 25006 if the plan writes or locks rows and the transaction is read-only; 0A000 or 55006 if the
+                statement that has called the routine does not allow the plan.
         """
         transaction = self._block.current()
+        if self._block.draft is not None or transaction.buffer.write_only is not None:
+            self._require_compatible(planned, transaction)
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
         # Under READ COMMITTED, a relation that was only read may change.
@@ -299,6 +303,17 @@ class Runner:
         if optimizations.check_plans and planned.writes:
             _check_current(planned, self._block.catalog)
         return transaction
+
+    def _require_compatible(self, planned: PlannedStatement, transaction: Transaction) -> None:
+        """Check a plan against the transaction's DDL or bulk load. Raise as `transaction_for` does."""
+        refuses_writes = transaction.buffer.write_only is not None
+        if (draft := self._block.draft) is not None:
+            draft.require_tables_of(transaction.snapshot, planned.relations)
+            refuses_writes |= draft.is_indexing
+            if self._block.statement.refuses_ddl:
+                _require_whole_partitions(planned, draft)
+        if refuses_writes and planned.bound.writes and self._context.routines.depth:
+            raise unsupported("a write by a function that an index or a constraint calls")
 
     def execution(self, parameters: Sequence[Any]) -> ExecutionState:
         """Return a new execution state in the current transaction."""

@@ -29,6 +29,7 @@ class Savepoint(NamedTuple):
         draft: Mark in the catalog draft, or None if the transaction had not changed the schema.
         deferred_count: Number of deferred constraint checks.
         lock_count: Number of locks that the transaction held.
+        snapshot: Its snapshot, which is not restored, or the newest one if it had none.
         participants: One mark per `Participant`.
         ranges: Key ranges that DDL had read. None under SERIALIZABLE, where all reads count until the transaction ends.
     """
@@ -41,6 +42,7 @@ class Savepoint(NamedTuple):
     constraints_deferred: dict[int | None, bool]
     deferred_count: int
     lock_count: int
+    snapshot: int
     participants: tuple[int, ...]
     ranges: tuple[tuple[bytes, bytes], ...] | None
 
@@ -63,13 +65,13 @@ class Savepoints:
         """Create a savepoint. Names may repeat; the newest is used. This does not take the snapshot."""
         block = self._block
         transaction = block.transaction
-        writes = lock_count = 0
+        writes, lock_count, snapshot = 0, 0, block.newest_snapshot
         if transaction is not None:
-            writes, lock_count = transaction.buffer.mark(), len(transaction.locked_keys)
+            writes, lock_count, snapshot = transaction.buffer.mark(), len(transaction.locked_keys), transaction.snapshot
         draft = block.draft.mark() if block.draft is not None else None
         deferred = self._constraints.modes, len(self._constraints.pending)
         ranges = tuple(transaction.reads.ranges) if transaction is not None and not self._modes.serializable else ()
-        others = self._participants.mark(), None if self._modes.serializable else ranges
+        others = snapshot, self._participants.mark(), None if self._modes.serializable else ranges
         block.is_used = True
         self.stack.append(
             Savepoint(name, writes, self._settings.mark(), draft, self._modes.read_only, *deferred, lock_count, *others)

@@ -344,13 +344,14 @@ class CatalogDraft:
     Attributes:
         catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
             passed to the constructor.
+        is_indexing: DDL is computing index entries for existing rows, and would miss the writes of a routine.
         touched: The OIDs of the objects that the running DDL statements have changed, in order.
         new_oids: The OIDs that the transaction has allocated and not rolled back, except temporary ones.
     """
 
     __slots__ = (
         "_allocator", "_base", "_bytes", "_node_formats", "_over", "_record_bytes", "_transaction", "catalog",
-        "new_oids", "touched",
+        "is_indexing", "new_oids", "touched",
     )  # fmt: skip
 
     def __init__(
@@ -367,6 +368,7 @@ class CatalogDraft:
         self._base = catalog
         self._over = (catalog, catalog, catalog)
         self._bytes = 0
+        self.is_indexing = False
         self._record_bytes: dict[int, int] = {}
         self.touched: list[int] = []
         self.new_oids: list[int] = []
@@ -399,13 +401,14 @@ class CatalogDraft:
         self._base = newest
 
     def require_tables_of(self, snapshot: int, relations: Iterable[tuple[int, int]]) -> None:
-        """Raise `MustRetry` if `move` has brought in one of a plan's tables or indexes from after `snapshot`.
+        """Raise `MustRetry` if `move` has brought in one of a plan's relations or indexes from after `snapshot`.
 
         A VOLATILE function moves the draft for good, but its caller goes on reading at the statement's snapshot.
         """
         base = self._base
-        for table in [base.objects.get(oid) for oid, _ in relations if not is_temporary(oid)]:
-            if isinstance(table, Table) and any(each.version > snapshot for each in (table, *base.indexes_of(table))):
+        for item in [base.objects.get(oid) for oid, _ in relations if not is_temporary(oid)]:
+            indexes = base.indexes_of(item) if isinstance(item, Table) else ()
+            if item is not None and any(each.version > snapshot for each in (item, *indexes)):
                 raise MustRetry
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:

@@ -184,6 +184,55 @@ def test_a_stable_function_does_not_read_old_rows_through_a_new_index(
     assert result.result().fetchall() == [(1,)]
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "PREPARE p(code) AS SELECT count(*) FROM t WHERE v = 7; EXECUTE p({})",
+        "CREATE MATERIALIZED VIEW m AS SELECT count(*), '{{SELECT pg_advisory_xact_lock(45)}}'::code[] "
+        "FROM t WHERE v = 7; SELECT count FROM m",
+        "DO $$DECLARE n int := g({}); BEGIN CREATE TABLE m AS SELECT n; END$$; TABLE m",
+    ],
+)
+def test_no_plan_is_newer_than_its_snapshot(db: Connection, other: Connection, sql: str) -> None:
+    db.execute(
+        "INSERT INTO t SELECT i, i FROM generate_series(3, 2000) i; CREATE FUNCTION g(sql text) RETURNS int IMMUTABLE "
+        "LANGUAGE plpgsql AS 'BEGIN EXECUTE sql; RETURN (SELECT count(*) FROM t WHERE v = 7); END'"
+    )
+    db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
+    other.execute("BEGIN; CREATE TABLE own ()")
+    with while_waiting(db, partial(other.execute, sql.format("'SELECT pg_advisory_xact_lock(45)'"))) as result:
+        db.execute("CREATE INDEX ON t (v)")
+    assert result.result().nextset()
+    assert result.result().fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("where", ["node", "forked worker", "handler"])
+@pytest.mark.parametrize(
+    "locking", ["SELECT v FROM t {} FOR SHARE", "SELECT v FROM t {} FOR UPDATE", "DELETE FROM t {} RETURNING v"]
+)
+def test_an_outdated_locked_row_causes_no_error(db: Connection, other: Connection, locking: str, where: str) -> None:
+    size_bytes = 3_000_000 if where == "forked worker" else 1
+    wait = f"WHERE k = 1 AND pg_advisory_xact_lock(45 + length(repeat(v::text, {size_bytes})) * 0)::text = ''"
+    sql = f"WITH x AS MATERIALIZED ({locking.format(wait)}) SELECT 1 / v FROM x"
+    if where == "handler":
+        body = f"BEGIN {sql} INTO n; EXCEPTION WHEN division_by_zero THEN n := -1; END"
+        db.execute(f"CREATE FUNCTION f(OUT n int) LANGUAGE plpgsql AS $${body}$$")
+        sql = "SELECT f()"
+    db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
+    with while_waiting(db, partial(other.execute, sql)) as result:
+        db.execute("UPDATE t SET v = 1")
+    assert result.result().fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("ddl", ["CREATE INDEX ON t (f(v))", "SELECT; CREATE INDEX ON t (f(v))"])
+@pytest.mark.parametrize("write", ["DELETE FROM t", "EXECUTE p", "EXPLAIN ANALYZE DELETE FROM t"])
+def test_a_function_cannot_write_during_an_index_build(db: Connection, ddl: str, write: str) -> None:
+    db.execute(f"PREPARE p AS DELETE FROM t; CREATE FUNCTION f(int) RETURNS bool IMMUTABLE RETURN run('{write}')")
+    with pytest.raises(errors.FeatureNotSupported, match="a write by a function"):
+        db.execute(ddl)
+    db.execute("CREATE TABLE log (); ALTER TABLE t ADD x bool DEFAULT run('INSERT INTO log DEFAULT VALUES')")
+
+
 @pytest.mark.parametrize("sql", ["ALTER TABLE t RENAME TO former", "DROP TABLE t"])
 def test_lock_table_resolves_its_names_after_a_wait(db: Connection, other: Connection, sql: str) -> None:
     db.execute(f"BEGIN; {sql}")

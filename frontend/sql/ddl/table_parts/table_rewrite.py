@@ -192,8 +192,9 @@ def _write_scanned(
     environment: DdlEnvironment, before: Table, after: Table, scan: Scanner, writes: SortedWrites
 ) -> Work:
     """Scan `before` and write the output of `scan`: the entries of a new index of `after`, or all its rows."""
-    transaction, context = environment.transaction, environment.context
+    transaction, context, draft = environment.transaction, environment.context, environment.draft
     try:
+        draft.is_indexing = True
         for pairs in _stored_rows(environment, before):
             for _ in writes.add(scan(transaction, pairs, context)):
                 yield _YIELD
@@ -210,6 +211,7 @@ def _write_scanned(
         stored = value if index.holds_rows else duplicate.others.get(row_key) or transaction.get(row_key)
         raise not_unique(environment, after, index, table_decoder(after.columns)(stored or b"")) from None
     finally:
+        draft.is_indexing = False
         writes.close()
 
 
