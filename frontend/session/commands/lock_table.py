@@ -117,8 +117,9 @@ def lock_tables(
         block.reset_snapshot()
     else:
         block.advance_snapshot()
+    tables = _as_they_are_now(client, tables)
     if excludes_writers:
-        for table in _as_they_are_now(client, tables):
+        for table in tables:
             low = keys.prefix(table.storage, 0)
             transaction.depend(((table.oid, table.version),))
             record_table_lock(transaction, table.oid, TableLock(_MODE_NAMES[mode], (low, keys.successor(low))))
@@ -144,8 +145,15 @@ def _keep_writers_off(client: Client, tables: Sequence[Table]) -> Generator[Sign
 
 
 def _as_they_are_now(client: Client, tables: Sequence[Table]) -> list[Table]:
-    """Reload the tables, which a previous lock holder may have altered or dropped."""
-    return [now for table in tables if isinstance(now := client.block.catalog.objects.get(table.oid), Table)]
+    """Reload the tables, which a previous lock holder may have altered or dropped.
+
+    Raise 40001 if a fixed snapshot still has a dropped one, because its name may now belong to another table.
+    """
+    block = client.block
+    found = [now for table in tables if isinstance(now := block.catalog.objects.get(table.oid), Table)]
+    if not block.current().is_read_committed and any(each.oid not in block.authority.objects for each in found):
+        raise SqlError("40001", "could not serialize access due to a concurrent schema change")
+    return found
 
 
 def _not_available(table: Table) -> SqlError:

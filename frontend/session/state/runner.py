@@ -292,7 +292,7 @@ class Runner:
             SqlError: 25006 if the plan writes or locks rows and the transaction is read-only; 0A000 or 55006 if the
                 statement that has called the routine does not allow the plan.
         """
-        transaction = self._block.current()
+        transaction = self._block.transaction or self._block.current()
         if self._block.draft is not None or transaction.buffer.write_only is not None:
             self._require_compatible(planned, transaction)
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
@@ -324,7 +324,7 @@ class Runner:
         if NO_ACTION in modes and self._context.is_acting:  # The client may not switch off what a definer relies on.
             modes = {oid: is_deferred for oid, is_deferred in modes.items() if oid != NO_ACTION}
         return ExecutionState(
-            block.current(),
+            block.transaction or block.current(),
             parameters,
             self._context,
             work_bytes_max=limits.work_bytes_max,

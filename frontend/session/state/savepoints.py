@@ -71,11 +71,10 @@ class Savepoints:
         draft = block.draft.mark() if block.draft is not None else None
         deferred = self._constraints.modes, len(self._constraints.pending)
         ranges = tuple(transaction.reads.ranges) if transaction is not None and not self._modes.serializable else ()
-        others = snapshot, self._participants.mark(), None if self._modes.serializable else ranges
+        others = self._participants.mark(), None if self._modes.serializable else ranges
         block.is_used = True
-        self.stack.append(
-            Savepoint(name, writes, self._settings.mark(), draft, self._modes.read_only, *deferred, lock_count, *others)
-        )
+        settings, read_only = self._settings.mark(), self._modes.read_only
+        self.stack.append(Savepoint(name, writes, settings, draft, read_only, *deferred, lock_count, snapshot, *others))
 
     def release(self, name: str, *, ends_read_only: bool = True) -> int:
         """Release a savepoint and all later ones; return the number left. Raise 3B001 if it does not exist."""

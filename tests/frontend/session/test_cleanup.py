@@ -243,6 +243,14 @@ def test_lock_table_resolves_its_names_after_a_wait(db: Connection, other: Conne
         db.execute("LOCK t NOWAIT")
 
 
+def test_lock_table_refuses_a_table_that_only_its_snapshot_has(db: Connection, other: Connection) -> None:
+    other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
+    db.execute("DROP TABLE t; CREATE TABLE t ()")
+    other.execute("LOCK t IN ACCESS SHARE MODE")
+    with pytest.raises(errors.SerializationFailure):
+        other.execute("LOCK t")
+
+
 def test_the_reads_of_a_canceled_worker_count(db: Connection, other: Connection) -> None:
     other.execute("CREATE TABLE u AS SELECT 1 a")
     db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
