@@ -74,6 +74,8 @@ class Service:
         api: boto3's client of the API. It does not retry.
     """
 
+    flags: tuple[str, ...] = ()
+
     def __init__(self, directory: Path, **settings: object) -> None:
         self.data, self.log = directory / "service", directory / "log"
         self.pg_port, self.api_port = free_port(), free_port()
@@ -82,14 +84,18 @@ class Service:
     def __enter__(self) -> Self:
         self.start()
         self.variables = sourced(self.data / "dsql.env")
-        self.api: Any = boto3.Session(
-            self.variables["AWS_ACCESS_KEY_ID"], self.variables["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1"
+        self.api = self.client("us-east-1")
+        return self
+
+    def client(self, region: str) -> Any:
+        """Return a new client of the API, like `api`."""
+        return boto3.Session(
+            self.variables["AWS_ACCESS_KEY_ID"], self.variables["AWS_SECRET_ACCESS_KEY"], region_name=region
         ).client(
             "dsql",
             endpoint_url=self.variables["AWS_ENDPOINT_URL_DSQL"],
             config=botocore.config.Config(retries={"total_max_attempts": 1}, proxies={}),
         )
-        return self
 
     def __exit__(self, *_: object) -> None:
         self.stop()
@@ -98,7 +104,7 @@ class Service:
     def start(self) -> None:
         """Start the service and wait until it is ready. Raise RuntimeError if it exits instead."""
         command = [sys.executable, "-m", "deploy.cli", "serve", "--data", str(self.data)]
-        command += ["--pg-port", str(self.pg_port), "--api-port", str(self.api_port)]
+        command += ["--pg-port", str(self.pg_port), "--api-port", str(self.api_port), *self.flags]
         settings = {f"BOREAL_{name.upper()}": str(value) for name, value in self.settings.items()}
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
@@ -123,16 +129,16 @@ class Service:
         """Create a cluster that can be deleted, and return its identifier."""
         return str(self.api.create_cluster(deletionProtectionEnabled=False)["identifier"])
 
-    def login(self, cluster: str) -> dict[str, Any]:
+    def login(self, cluster: str, region: str = "us-east-1") -> dict[str, Any]:
         """Return libpq's parameters for the role admin of a cluster, with a new token."""
-        host = f"{cluster}.{ZONE}"
+        host = f"{cluster}.dsql.{region}.on.aws"
         return {
             "host": host,
             "hostaddr": "127.0.0.1",
             "port": self.pg_port,
             "user": "admin",
             "dbname": "postgres",
-            "password": self.api.generate_db_connect_admin_auth_token(host, "us-east-1"),
+            "password": self.api.generate_db_connect_admin_auth_token(host, region),
             "sslmode": "verify-full",
             "sslrootcert": self.variables["PGSSLROOTCERT"],
         }

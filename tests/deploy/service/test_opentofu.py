@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,25 @@ resource "aws_dsql_cluster" "shop" {
 
 output "identifier" { value = aws_dsql_cluster.shop.identifier }
 """
+PEERING = """
+locals {
+  peers = { us-east-1 = "us-east-2", us-east-2 = "us-east-1" }
+}
+
+resource "aws_dsql_cluster" "shop" {
+  for_each = local.peers
+  region   = each.key
+  multi_region_properties { witness_region = "us-west-2" }
+}
+
+resource "aws_dsql_cluster_peering" "shop" {
+  for_each       = local.peers
+  region         = each.key
+  identifier     = aws_dsql_cluster.shop[each.key].identifier
+  clusters       = [aws_dsql_cluster.shop[each.value].arn]
+  witness_region = "us-west-2"
+}
+"""
 
 
 def install() -> Path:
@@ -57,6 +77,39 @@ def install() -> Path:
     return directory
 
 
+def run_tofu(service: Service, *words: str) -> str:
+    directory = service.directory.parent
+    environment = {
+        "HOME": str(directory),
+        "AWS_ACCESS_KEY_ID": service.key.id,
+        "AWS_SECRET_ACCESS_KEY": service.key.secret,
+        "AWS_REGION": service.addresses.region,
+        "AWS_ENDPOINT_URL_DSQL": service.addresses.api_url,
+    }
+    command = [install() / "bin/tofu", *words, "-no-color"]
+    result = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+@soak
+@pytest.mark.timeout(3600)
+def test_peering(tmp_path: Path) -> None:
+    regions, plugins = ("us-east-1", "us-east-2"), install() / "plugins"
+    (tmp_path / "main.tf").write_text(CONFIGURATION.partition("variable")[0] + PEERING)
+    with Service(tmp_path, "--regions", ",".join([*regions, "us-west-2"]), "--zones", "1") as service:
+        run_tofu(service, "init", f"-plugin-dir={plugins}")
+        assert "4 added" in run_tofu(service, "apply", "-auto-approve")
+        run_tofu(service, "plan", "-detailed-exitcode")
+        clients = [service.client(region_name=region) for region in regions]
+        for dsql, statement in zip(clients, ("CREATE TABLE t AS SELECT 1", "TABLE t"), strict=True):
+            cluster = dsql.get_cluster(identifier=dsql.list_clusters()["clusters"][0]["identifier"])
+            with service.connect(cluster, dsql.generate_db_connect_admin_auth_token(cluster["endpoint"])) as connection:
+                assert connection.execute(statement).rowcount == 1
+        assert "4 destroyed" in run_tofu(service, "destroy", "-auto-approve")
+        assert not any(dsql.list_clusters()["clusters"] for dsql in clients)
+
+
 @soak
 @pytest.mark.timeout(3600)
 def test_opentofu(tmp_path: Path) -> None:
@@ -64,19 +117,7 @@ def test_opentofu(tmp_path: Path) -> None:
     (tmp_path / "main.tf").write_text(CONFIGURATION)
     with Service(tmp_path) as service:
         dsql = service.client()
-        environment = {
-            "HOME": str(tmp_path),
-            "AWS_ACCESS_KEY_ID": service.key.id,
-            "AWS_SECRET_ACCESS_KEY": service.key.secret,
-            "AWS_REGION": service.addresses.region,
-            "AWS_ENDPOINT_URL_DSQL": service.addresses.api_url,
-        }
-
-        def tofu(*words: str) -> str:
-            command = [installed / "bin/tofu", *words, "-no-color"]
-            result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
-            assert result.returncode == 0, result.stdout + result.stderr
-            return result.stdout
+        tofu = partial(run_tofu, service)
 
         def apply(stage: str, summary: str) -> str:
             assert summary in tofu("apply", "-auto-approve", f"-var=stage={stage}")
