@@ -33,6 +33,7 @@ nav:
       - docs/guides/secure.md
       - docs/guides/encryption.md
       - docs/guides/erasure.md
+      - docs/guides/branches.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
       - docs/guides/disk-space.md

@@ -291,6 +291,8 @@ class AccessSettings(msgspec.Struct, frozen=True):
             `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
         endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
         endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
+        disposable: Let rollback-only sessions commit, but not use AS OF. Their other restrictions stay. Set this only
+            on a branch that will be deleted, as `boreal mcp --branch-from` does.
     """
 
     tls_certificate_file: str = ""
@@ -308,6 +310,7 @@ class AccessSettings(msgspec.Struct, frozen=True):
     cluster_arn: ClusterArn | Literal[""] = ""
     endpoint: HostName | Literal[""] = ""
     endpoint_domain: HostName = "on.aws"
+    disposable: bool = False
 
 
 class EncryptionSettings(msgspec.Struct, frozen=True):

@@ -97,7 +97,9 @@ def make_private(directory: Path) -> None:
 def refuse_unfinished(directory: Path) -> None:
     """Raise UnfinishedDirectory if a restore into the directory has not completed."""
     if (directory / RESTORING_NAME).exists():
-        raise UnfinishedDirectory(f"the restore into {directory} did not complete: run `boreal restore` again")
+        raise UnfinishedDirectory(
+            f"the restore into {directory} did not complete: run `boreal restore` again, or `boreal branch`"
+        )
 
 
 def refuse_other_role(directory: Path, kind: str) -> None:

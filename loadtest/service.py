@@ -87,7 +87,7 @@ class Service:
         ).client(
             "dsql",
             endpoint_url=self.variables["AWS_ENDPOINT_URL_DSQL"],
-            config=botocore.config.Config(retries={"total_max_attempts": 1}, proxies={}),
+            config=botocore.config.Config(retries={"total_max_attempts": 1}, proxies={}, parameter_validation=False),
         )
         return self
 
@@ -122,6 +122,12 @@ class Service:
     def create(self) -> str:
         """Create a cluster that can be deleted, and return its identifier."""
         return str(self.api.create_cluster(deletionProtectionEnabled=False)["identifier"])
+
+    def branch(self, source: str) -> str:
+        """Create a branch, wait until it is no longer CREATING, and return its identifier."""
+        cluster = self.api.create_cluster(source={"pointInTime": {"sourceClusterIdentifier": source}})["identifier"]
+        wait_until(lambda: self.api.get_cluster(identifier=cluster)["status"] != "CREATING")
+        return str(cluster)
 
     def login(self, cluster: str) -> dict[str, Any]:
         """Return libpq's parameters for the role admin of a cluster, with a new token."""

@@ -5,8 +5,8 @@
 
 The base snapshot is a storage view that lags behind: its frontier is at or shortly after the start of the event log.
 Like any storage view it is built by replay, from events that were verified first. It shares no files with the node's
-own storage view and is written at different times, so damage to one leaves the other intact. The exception is a
-node that is short of disk space (`share`).
+own storage view and is written at different times, so damage to one leaves the other intact. The exceptions are a
+branch, and a node that is short of disk space (`share`).
 
 No query reads it, and it is open only while it applies events. It keeps only the state from which the journal's
 retained history starts: one version of each row. A copy of it replaces a damaged storage view (`restore`), and is sent
@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from rocksdict import Checkpoint
@@ -150,13 +150,18 @@ def _replace(base: Path, copy: Path) -> None:
     remove_unfinished(base)
 
 
-async def link_files(view: StorageView, path: Path) -> None:
+async def link_files(view: StorageView, path: Path, is_ready: Callable[[], bool] = lambda: True) -> None:
     """Create a RocksDB checkpoint at `path` with everything that the storage view has applied.
 
     The checkpoint consists of hard links to the storage view's files and must not be modified. Raises NodeFatal.
+
+    Args:
+        is_ready: Delays the checkpoint until it returns True. No other task runs from then until this call returns.
     """
     try:
         await view.flush_async()
+        while not is_ready():  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(STEP_SECONDS)
         Checkpoint(view.written_database()).create_checkpoint(str(path))
     except NodeFatal:
         raise

@@ -29,6 +29,8 @@ import msgspec
 from journal import system
 from journal.configuration import Peer
 from journal.errors import BorealError
+from journal.event import Write
+from journal.log.timelines import Timelines
 
 if TYPE_CHECKING:
     from http.client import HTTPResponse
@@ -140,6 +142,22 @@ class LentCheckpoint(msgspec.Struct):
     path: str
 
 
+class BranchPoint(LentCheckpoint):
+    """Response with a checkpoint that has every acknowledged commit, and the state of the journal at that checkpoint.
+
+    Attributes:
+        position, commit_ts, hash, lsn: Those of the end of the last event. The LSN is without the timeline's offset.
+        writes: What a branch must commit first, to forget the source's storage nodes.
+    """
+
+    position: int
+    commit_ts: int
+    hash: bytes
+    lsn: int
+    timelines: Timelines
+    writes: list[Write]
+
+
 class Inquiry(msgspec.Struct, forbid_unknown_fields=True):
     """A request without parameters: for the node's position, its state, or the locations of the ranges."""
 
@@ -204,6 +222,7 @@ class ErasureStatus(msgspec.Struct):
         journal_begins: The first position in the journal of the member that answers.
         slots, backups: The slots and webhooks that need older events, and the targets that members have backed up to.
         remarks: Current data that may still have old values, one sentence each.
+        branches: The branches and copies that were made from the members, as `MEMBER:PATH`.
     """
 
     before_us: int
@@ -213,6 +232,7 @@ class ErasureStatus(msgspec.Struct):
     slots: list[str]
     backups: list[str]
     remarks: list[str]
+    branches: list[str] = []
 
 
 class ControlAnswer(msgspec.Struct):
@@ -324,6 +344,23 @@ def borrow_checkpoint(directory: Path, *, oldest: bool = False) -> Iterator[Path
     order = CheckpointOrder(oldest, read_control_file(directory).is_partial)
     with _post(directory, "checkpoint", order, CHECKPOINT_SECONDS_MAX) as response:
         yield Path(msgspec.json.decode(response.readline(), type=LentCheckpoint).path)
+
+
+@contextmanager
+def borrow_branch_point(directory: Path) -> Iterator[BranchPoint]:
+    """Yield a `BranchPoint` of the member running in `directory`, whose checkpoint is valid until the context exits.
+
+    Raises:
+        ControlError: No member with tables is running, or it has no quorum.
+    """
+    with _post(directory, "branch", Inquiry(), CHECKPOINT_SECONDS_MAX) as response:
+        yield msgspec.json.decode(response.readline(), type=BranchPoint)
+
+
+def await_commits(directory: Path) -> None:
+    """Wait until the member running in `directory` has every acknowledged commit. Raises ControlError."""
+    with _post(directory, "barrier", Inquiry(), CHECKPOINT_SECONDS_MAX):
+        pass
 
 
 def fetch_position(directory: Path) -> int:

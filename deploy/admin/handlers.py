@@ -17,7 +17,9 @@ import msgspec
 from aiohttp import web
 
 from deploy.admin.api import (
+    CHECKPOINT_SECONDS_MAX,
     SECONDS_MAX,
+    BranchPoint,
     CheckpointOrder,
     Control,
     ControlAnswer,
@@ -31,7 +33,8 @@ from deploy.admin.api import (
     Position,
     RetentionOrder,
 )
-from deploy.data.checkpoints import CheckpointRefused
+from deploy.data.checkpoints import LENT_MAX, CheckpointRefused
+from deploy.data.restored_ranges import map_writes
 from journal.callbacks import result_of
 from journal.configuration import Change, Member
 from journal.event import Outcome, Verdict
@@ -56,6 +59,7 @@ class AdminHandlers:
 
     def __init__(self, control: Control) -> None:
         self._control = control
+        self._branching = asyncio.Semaphore(LENT_MAX // 2)  # further requests wait, and backups keep their share
 
     @property
     def routes(self) -> list[web.RouteDef]:
@@ -63,6 +67,8 @@ class AdminHandlers:
         return [
             web.post("/control/member", self._member),
             web.post("/control/leader", self._leader),
+            web.post("/control/barrier", self._barrier),
+            web.post("/control/branch", self._branch),
             web.post("/control/checkpoint", self._checkpoint),
             web.post("/control/drain", self._drain),
             web.post("/control/erasure", self._erasure),
@@ -175,14 +181,53 @@ class AdminHandlers:
         lend = self._control.retention.pause if order.oldest else self._control.checkpoints.lend
         try:
             async with lend() as path:
-                response = web.StreamResponse()
-                await response.prepare(request)
-                await response.write(msgspec.json.encode(LentCheckpoint(str(path))) + b"\n")
-                while not (self._control.is_closed or request.transport is None or request.transport.is_closing()):  # noqa: ASYNC110 - there is no event to wait for
-                    await asyncio.sleep(_LENT_POLL_SECONDS)
-                return response
+                return await self._lend(request, LentCheckpoint(str(path)))
         except (CheckpointRefused, OSError) as error:
             return _answer(str(error))
+
+    async def _barrier(self, request: web.Request) -> web.Response:
+        await self._decode_request(request, Inquiry)
+        return _answer(NO_JOURNAL if self._control.replica is None else await _await_commits(self._control.replica))
+
+    async def _branch(self, request: web.Request) -> web.StreamResponse:
+        await self._decode_request(request, Inquiry)
+        replica, checkpoints = self._control.replica, self._control.checkpoints
+        if replica is None or checkpoints is None or checkpoints.is_partial:
+            return _answer("this node is not a member with tables; branch from a full member, or restore a backup")
+        if refusal := await _await_commits(replica):
+            return _answer(refusal)
+        view, log = checkpoints.view, replica.events
+
+        def is_at_end_of_log() -> bool:
+            # The first rows of a partly applied event would become visible in the branch with its next commit.
+            if view.is_within_event or log.large_behind:
+                return False
+            log.write_behind()
+            return log.position == view.frontier.position
+
+        try:
+            async with (
+                asyncio.timeout(CHECKPOINT_SECONDS_MAX / 2) as limit,
+                self._branching,
+                checkpoints.lend(is_at_end_of_log) as path,
+            ):
+                limit.reschedule(None)
+                end = log.position, log.commit_ts, log.hash, log.written_lsn - log.timelines.offset
+                point = BranchPoint(str(path), *end, log.timelines, map_writes(view, {}))
+                return await self._lend(request, point)
+        except TimeoutError:
+            return _answer("the node is busy with large transactions or other branches; try again later")
+        except (CheckpointRefused, OSError) as error:
+            return _answer(str(error))
+
+    async def _lend(self, request: web.Request, checkpoint: LentCheckpoint) -> web.StreamResponse:
+        """Send the first line of the response, and return when the client disconnects or the node stops."""
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write(msgspec.json.encode(checkpoint) + b"\n")
+        while not (self._control.is_closed or request.transport is None or request.transport.is_closing()):  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(_LENT_POLL_SECONDS)
+        return response
 
     async def _decode_request(self, request: web.Request, kind: type[Order]) -> Order:
         """Authenticate and decode a request. Respond with 401 for a wrong token and 400 for an invalid body."""
@@ -212,6 +257,12 @@ class AdminHandlers:
             return Verdict(
                 Outcome.UNKNOWN, reason=f"the outcome is unknown after {SECONDS_MAX:g} s; check `boreal status`"
             )
+
+
+async def _await_commits(replica: Replica) -> str:
+    """Wait until the member has applied every acknowledged commit. Return "", or why it cannot know."""
+    refusal = await result_of(replica.reads.barrier)
+    return "" if refusal is None else f"this member may lack recent commits: {refusal.reason}; check `boreal status`"
 
 
 def _answer(error: str) -> web.Response:

@@ -41,6 +41,7 @@ from deploy.data.restored_ranges import map_writes
 from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
 from deploy.data_directory import ASIDE_NAME, LOCK_NAME, RESTORING_NAME, lock, make_private
 from deploy.keys.directory import unlock
+from journal import system
 from journal.configuration import Peer
 from journal.durable_files import fsync_directory
 from journal.errors import CorruptData
@@ -109,7 +110,7 @@ def restore(
     shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
     unlock(directory, config.encryption.kms_key)
-    with lock(directory), _unfinished(directory), ExitStack() as stack:
+    with lock(directory), unfinished(directory), ExitStack() as stack:
         if not node.is_member:
             return _restore_ranges(target, node, planned, restore_point, shares, progress)
         view = None
@@ -228,17 +229,19 @@ def restore_base_only(base: Path, source: Path, config: Config) -> None:
     start = reader.boundary_before(reader.first_position())
     directory.mkdir(0o700)
     unlock(directory, config.encryption.kms_key)
-    with _unfinished(directory):
+    with unfinished(directory):
         for name in (VIEW_NAME, BASE_NAME):
             copy_durably(base, directory / name)
-        log = _begin_log(config, SegmentHeader(0, 1, start.position + 1, start.commit_ts, start.hash, 0, 0, start.lsn))
+        log = begin_event_log(
+            config, SegmentHeader(0, 1, start.position + 1, start.commit_ts, start.hash, 0, 0, start.lsn)
+        )
         used_us = max(start.commit_ts, time.time_ns() // 1000)
         journal = str(directory / "journal")
         begin_cluster(SystemDisk(), journal, log, reader.timelines(), "", [], config.node.name, used_us, [])
 
 
 @contextmanager
-def _unfinished(directory: Path) -> Iterator[None]:
+def unfinished(directory: Path) -> Iterator[None]:
     """Mark the directory as being restored until the block succeeds, so that no node starts in it.
 
     After a failure the marker stays, and the next attempt clears the directory and starts over.
@@ -246,7 +249,7 @@ def _unfinished(directory: Path) -> Iterator[None]:
     mark = directory / RESTORING_NAME
     others = sorted([path.name for path in directory.iterdir() if path.name not in _MAY_BE_THERE])
     if others and not mark.exists():
-        raise BackupError(f"{directory} is not empty: it holds {others[0]}. Restore into a new or empty directory")
+        raise BackupError(f"{directory} is not empty: it holds {others[0]}. Use a new or empty directory")
     mark.touch()
     fsync_directory(directory)
     for name in others:
@@ -255,8 +258,24 @@ def _unfinished(directory: Path) -> Iterator[None]:
     yield
     make_private(directory)
     _give_to_owner(directory)
-    os.sync()  # all data must be durable before the marker is removed
+    _fsync_tree(directory)  # all data must be durable before the marker is removed
+    for parent in directory.resolve().parents:  # they may be new too
+        if parent.stat().st_dev == directory.stat().st_dev and os.access(parent, os.R_OK):
+            fsync_directory(parent)
     mark.unlink()
+    fsync_directory(directory)
+
+
+def _fsync_tree(directory: Path) -> None:
+    """Make a new data directory durable. `os.sync` would also wait for the writes of all other processes."""
+    for path in directory.iterdir():
+        if path.name in _MAY_BE_THERE:
+            continue
+        if path.is_dir():
+            _fsync_tree(path)
+        else:
+            with path.open("rb") as file:
+                system.fsync(file.fileno())
     fsync_directory(directory)
 
 
@@ -313,7 +332,7 @@ def _read_events(
                     with target.content(segment.name, file) as stream:
                         header, records = read_segment(stream, name)
                         if reader is None:
-                            reader = _Reader(_begin_log(config, header), view, restore_point)
+                            reader = _Reader(begin_event_log(config, header), view, restore_point)
                         reader.take(name, segment, records)
                     done += segment.byte_count
                     progress("events", min(done, total), total)
@@ -337,7 +356,8 @@ def _read_events(
     return log
 
 
-def _begin_log(config: Config, header: SegmentHeader) -> EventLog:
+def begin_event_log(config: Config, header: SegmentHeader) -> EventLog:
+    """Create the configured directory's event log, which continues after `header`, and return it open."""
     disk, directory = SystemDisk(), str(Path(config.node.data_directory) / "journal" / "events")
     if header.next_position > 1:
         begin_log(disk, directory, msgspec.structs.replace(header, raft_index=FIRST_INDEX))

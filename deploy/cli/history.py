@@ -17,6 +17,7 @@ from deploy.cli.discovery import NODE_DIRECTORY, admin_directory, running_direct
 from deploy.cli.errors import CommandError, NumberRange, explain
 from deploy.cli.options import directory_option, json_option, option, seconds_option
 from deploy.cli.sql import connection_options, find_target, run_statements
+from deploy.data.branches import update_branches
 from journal.errors import BorealError
 
 POLL_SECONDS = 0.5
@@ -99,7 +100,7 @@ def erase(
     data is not changed. The journal's last 15 minutes (three times conflict_window_seconds) are always kept, so erasing
     up to now takes that long. Nodes that are down erase when they return.
 
-    Exit status: 0 if every node has finished, even if backups still hold old values; 1 otherwise.
+    Exit status: 0 if every node has finished, even if backups or branches still hold old values; 1 otherwise.
     """
     from deploy.backup.listing import exact_time
 
@@ -111,6 +112,7 @@ def erase(
     if losses and not yes and not click.confirm(question, err=True):
         raise CommandError("nothing was changed", "Answer y, or pass --yes.")
     with keep_awake(directory):
+        update_branches(directory)
         status = send_erasure_request(directory, ErasureOrder(before_us))
         if not status.before_us:
             raise CommandError("no erasure has been requested", "Give a time with --before.")
@@ -128,6 +130,8 @@ def erase(
         click.echo(f"{node.name}: {node.detail or _STATES[node.state]}")
     for line in [*(f"backup {target}: {state}" for target, state in backups.items()), *status.remarks]:
         click.echo(line)
+    for place in status.branches:
+        click.echo(f"branch {place}: may hold old values; delete it, or repeat the deletions and the erasure there")
     if unfinished:
         slots = f" Let {', '.join(status.slots)} catch up, or add --expire-slots." if status.slots else ""
         raise CommandError(

@@ -10,6 +10,7 @@ from deploy.backup.status_file import read_record
 from deploy.cli.backup import open_backup
 from deploy.cli.errors import CommandError
 from deploy.cli.options import directory_option
+from deploy.data.branches import update_branches
 from deploy.data_directory import DataDirectoryInUse, holder
 from deploy.keys.fscrypt import remove_key
 from journal.system import require_linux
@@ -45,6 +46,8 @@ def encrypt(data: Path, kms_key: str) -> None:
     if not encrypt_existing(data, kms_key):
         click.echo("warning: free blocks were overwritten but not discarded, so reserved ones may still have old data")
     click.echo(f"{data} is encrypted; start its node with this kms_key")
+    for path in update_branches(data):
+        click.echo(f"branch {path} was not changed; encrypt it too")
 
 
 @key.command()
@@ -67,6 +70,8 @@ def rotate(data: Path, kms_key: str) -> None:
         "Before you retire the former key or version, rotate the other nodes, and each backup that it protects: "
         f"boreal key rotate-backup {backup.target if backup else 'TARGET'} --kms-key {uri}"
     )
+    for path in update_branches(data):
+        click.echo(f"branch {path} was not changed; rotate it too, or delete it")
 
 
 @key.command("rotate-backup")

@@ -27,6 +27,7 @@ from deploy import config as configuration
 from deploy.admin.api import NoNode, fetch_node_state, keep_awake
 from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, open_backup, restore
+from deploy.cli.branch import branch
 from deploy.cli.cluster import cert, cluster, member, storage, token
 from deploy.cli.debug import debug
 from deploy.cli.discovery import admin_directory, running_directory
@@ -67,7 +68,7 @@ Prepare = Callable[["Node"], Awaitable[str]]
 
 SECTIONS = {
     "Run a database": ("demo", "start", "drain", "cluster"),
-    "Work with data": ("sql", "history", "undo", "export", "mcp"),
+    "Work with data": ("sql", "history", "undo", "branch", "export", "mcp"),
     "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
     "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
     "Run serverless clusters": ("serve", "service", "fleet"),
@@ -452,8 +453,8 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
 
 
 for _command in (
-    access_key, backup, restore, cert, cluster, debug, export, history, hosts, key_commands, mcp, member, storage,
-    serve, fleet, service, sql, token, undo, usage,
+    access_key, backup, branch, restore, cert, cluster, debug, export, history, hosts, key_commands, mcp, member,
+    storage, serve, fleet, service, sql, token, undo, usage,
 ):  # fmt: skip
     main.add_command(_command)
 report_errors(main)

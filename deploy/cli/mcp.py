@@ -6,8 +6,12 @@ import dataclasses
 import importlib.util
 import os
 import socket
-from collections.abc import Callable, Mapping
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
@@ -16,7 +20,10 @@ from deploy.cli import discovery
 from deploy.cli.access_keys import key_from_environment
 from deploy.cli.discovery import Target
 from deploy.cli.errors import CommandError, NumberRange, describe
-from deploy.cli.options import file_option, option, seconds_option
+from deploy.cli.options import directory_option, file_option, option, seconds_option
+
+if TYPE_CHECKING:
+    from deploy.mcp.database import Connect
 
 TOKEN_VARIABLE = "MCP_BEARER_TOKEN"  # a node would take a name that starts with BOREAL_ for an unknown setting
 TOKEN_CHARACTERS_MIN = 16
@@ -25,6 +32,7 @@ TOKEN_CHARACTERS_MIN = 16
 @click.command()
 @click.argument("dsn", required=False)
 @click.option("--allow-writes", is_flag=True, help="Offer the tool `execute`, and let `undo` commit.")
+@directory_option("--branch-from", help="Offer the tool `try_migration`. DIR is the data directory of DSN's database.")
 @option(
     "--label",
     default="agent",
@@ -62,6 +70,7 @@ TOKEN_CHARACTERS_MIN = 16
 def mcp(
     dsn: str | None,
     allow_writes: bool,
+    branch_from: Path | None,
     label: str,
     timeout_seconds: float,
     iam: bool,
@@ -96,7 +105,8 @@ def mcp(
     def connect(parameters: Mapping[str, str]) -> Client:
         return Client(find(), application=APPLICATION, parameters=parameters)
 
-    database = Database(connect, allow_writes, label, timeout_seconds)
+    branch = None if branch_from is None else partial(disposable_branch, branch_from)
+    database = Database(connect, allow_writes, label, timeout_seconds, branch)
     try:
         with Call(database).session():
             pass
@@ -116,6 +126,25 @@ def mcp(
         ) from None
     click.echo(f"serving MCP at http://{shown}:{listener.getsockname()[1]}/mcp")
     server.serve_http(server.build(database), listener, tokens, [shown, *host_names])
+
+
+@contextmanager
+def disposable_branch(source: Path, role: str, database: str, profile: str) -> Iterator[Connect]:
+    """Run a temporary branch of `source`, and yield a function that logs in to it. Raise Failure if it cannot start."""
+    from boreal.testing import Node, NodeError
+    from deploy.cli.sql_client import Client
+    from deploy.mcp.database import APPLICATION, Failure
+
+    with tempfile.NamedTemporaryFile("w", buffering=1) as rules:
+        rules.write("local all all trust\n")  # only through the socket, which is in a private directory
+        node = Node(branch_from=source, profile=profile, hba_file=rules.name, disposable=True)
+        try:
+            with node:
+                target = Target(str(node.data_directory), node.initial_database.port, role, database)
+                yield lambda parameters: Client(target, application=APPLICATION, parameters=parameters)
+        except NodeError as error:
+            click.echo(f"Error: {error}", err=True)  # the node's log is not for the agent
+            raise Failure("The branch could not be started. The log of `boreal mcp` has the reason.") from None
 
 
 def _tokens(file: Path | None) -> list[str]:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from deploy.service.client import ServiceClient
 
 Response = dict[str, Any]
-POLL_SECONDS = 0.2
+POLL_SECONDS = 0.1
 _TIMES = ("creationTime", "earliestRecoverableTime")
 
 
@@ -102,18 +102,20 @@ def _tags(pairs: tuple[str, ...]) -> dict[str, str]:
 
 
 def _source(identifier: str | None, at: str | None) -> Response | None:
-    if (identifier is None) != (at is None):
-        raise click.UsageError("--from and --at must be given together")
-    if at is None:
+    if identifier is None:
+        if at is not None:
+            raise click.UsageError("--at requires --from")
         return None
+    point = {"sourceClusterIdentifier": identifier.partition(".")[0]}  # the API takes an ID or an ARN, but no endpoint
+    if at is None:
+        return {"pointInTime": point}
     try:
         given = datetime.now(UTC) if at == "now" else datetime.fromisoformat(at)
     except ValueError:
         given = None
     if given is None or given.tzinfo is None:
         raise click.UsageError("--at must be `now` or a time with a time zone, such as 2026-01-31T12:00:00Z")
-    identifier = identifier and identifier.partition(".")[0]  # the API takes an ID or an ARN, but no endpoint
-    return {"pointInTime": {"sourceClusterIdentifier": identifier, "target": {"timestamp": given.timestamp()}}}
+    return {"pointInTime": {**point, "target": {"timestamp": given.timestamp()}}}
 
 
 def _arn(client: ServiceClient, name: str) -> str:
@@ -126,7 +128,7 @@ def _arn(client: ServiceClient, name: str) -> str:
 @_recovery
 @click.option("--policy", type=click.File(), metavar="FILE", help="JSON file with the cluster's policy.")
 @_bypass
-@click.option("--from", "source", metavar="CLUSTER", help="Make a copy of this cluster.")
+@click.option("--from", "source", metavar="CLUSTER", help="Make a branch of this cluster or, with --at, a copy.")
 @click.option("--at", metavar="TIME", help="With --from: the time to copy, such as 2026-01-31T12:00:00Z, or `now`.")
 @click.option("--client-token", metavar="TEXT", help="Repeating the command with this text creates no second cluster.")
 def create_cluster(

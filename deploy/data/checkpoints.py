@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -38,17 +38,17 @@ class Checkpoints:
 
     def __init__(self, view: StorageView, directory: Path) -> None:
         self.is_partial = view.bounds != ALL_KEYS
-        self._view = view
+        self.view = view
         self._folder = directory.absolute() / FOLDER
         self._lent = 0
         self._made = 0
         shutil.rmtree(self._folder, ignore_errors=True)
 
     @asynccontextmanager
-    async def lend(self) -> AsyncIterator[Path]:
+    async def lend(self, is_ready: Callable[[], bool] = lambda: True) -> AsyncIterator[Path]:
         """Create a checkpoint (a consistent copy of the storage view's files) and yield its directory.
 
-        The checkpoint is deleted when the context exits.
+        The checkpoint is deleted when the context exits. For `is_ready`, see `link_files`.
 
         Raises:
             CheckpointRefused: `LENT_MAX` checkpoints are already in use (SQLSTATE 53400).
@@ -61,7 +61,7 @@ class Checkpoints:
         path = self._folder / str(self._made)
         try:
             self._folder.mkdir(exist_ok=True)
-            await link_files(self._view, path)
+            await link_files(self.view, path, is_ready)
             yield path
         finally:
             self._lent -= 1

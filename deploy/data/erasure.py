@@ -41,6 +41,7 @@ class Report(msgspec.Struct, frozen=True):
         doing: The step that it is at, or "" if it has nothing to do.
         backup: The target to which its directory was last backed up.
         origin: Tells the node's directory from earlier ones with its name, whose reports the journal may still have.
+        branches: The paths of the branches and copies that were made from its directory.
     """
 
     erased_us: int = 0
@@ -48,6 +49,7 @@ class Report(msgspec.Struct, frozen=True):
     doing: str = ""
     backup: str = ""
     origin: str = ""
+    branches: list[str] = []
 
 
 def requested_us(view: StorageView) -> int:

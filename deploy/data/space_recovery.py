@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
+from deploy.data.branches import ORIGIN_NAME
 from deploy.data.disk_space import DiskSpace
 from journal.errors import BorealError, CorruptData
 from storage.base_snapshot import read_all, rebuild, remove_unfinished, share
@@ -41,7 +42,8 @@ class SpaceRecovery:
         self._base = base
         remove_unfinished(base)
         self._shared_position = 0
-        self._is_shared = any(each.st_nlink > 1 for each in _files(base))
+        is_branch = base.with_name(ORIGIN_NAME).exists()  # it shares files on purpose, so they are not to be copied
+        self._is_shared = not is_branch and any(each.st_nlink > 1 for each in _files(base))
 
     @property
     def _table_bytes(self) -> int:

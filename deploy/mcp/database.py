@@ -61,6 +61,9 @@ class Connection(Protocol):
     def close(self) -> None: ...
 
 
+Connect = Callable[[Mapping[str, str]], Connection]
+
+
 @dataclass(frozen=True)
 class Database:
     """The database that the tools work on, and the operator's limits.
@@ -68,12 +71,15 @@ class Database:
     Attributes:
         connect: Opens a connection with the given start-up parameters, or raises BorealError.
         label: Stored under the key `mcp` in the metadata of every transaction that the tools commit.
+        branch: Takes a role, a database and a profile, and runs a disposable branch for a `with` block, or raises
+            Failure. None if the operator has not allowed branches.
     """
 
-    connect: Callable[[Mapping[str, str]], Connection]
+    connect: Connect
     allows_writes: bool = False
     label: str = "agent"
     timeout_seconds: float = 30.0
+    branch: Callable[[str, str, str], contextlib.AbstractContextManager[Connect]] | None = None
 
 
 class Failure(Exception):

@@ -28,7 +28,7 @@ from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from deploy import VERSION
-from deploy.mcp import changes, indexes, operations, queries, schema, translation
+from deploy.mcp import branches, changes, indexes, operations, queries, schema, translation
 from deploy.mcp.database import Call, Database, Failure
 from deploy.mcp.results import Output, render
 
@@ -91,8 +91,9 @@ def build(database: Database) -> MCPServer:
     """Return an MCP server with the tools for a database."""
     server = _Server(database)
     limiter = anyio.CapacityLimiter(CALLS_MAX)
-    for tool in (*READING_TOOLS, changes.undo, *[changes.execute] * database.allows_writes):
-        writes = database.allows_writes and tool not in READING_TOOLS
+    reading = (*READING_TOOLS, *[branches.try_migration] * (database.branch is not None))
+    for tool in (*reading, changes.undo, *[changes.execute] * database.allows_writes):
+        writes = database.allows_writes and tool not in reading
         server.add_tool(
             _handler(tool, database, limiter),
             name=tool.__name__,

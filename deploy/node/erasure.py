@@ -23,6 +23,7 @@ import msgspec
 
 from deploy.admin.api import ControlError, ErasureOrder, ErasureStatus, NodeErasure
 from deploy.backup.status_file import read_record
+from deploy.data.branches import listed_branches
 from deploy.data.erasure import (
     Report,
     load_finished,
@@ -119,7 +120,8 @@ class Eraser:
         """Store this node's report if it has changed. Without a quorum, the next call does so."""
         name, backup = self._journal.name, read_record(self._directory)
         target, origin = backup.target if backup else "", _origin(self._journal, name)
-        report = msgspec.structs.replace(self._finished, doing=doing, backup=target, origin=origin)
+        branches = listed_branches(self._directory)
+        report = msgspec.structs.replace(self._finished, doing=doing, backup=target, origin=origin, branches=branches)
         if report != self._known.reports.get(name):
             with suppress(ConnectionError):
                 verdict = await self._journal.commit([report_write(name, report)])
@@ -245,13 +247,15 @@ async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
         await replica.commit_nothing()
     if slots is not None and order.expires_slots:
         slots.invalidate_needing(before_us)
-    nodes = []
+    nodes, branches = [], []
     for name in dict.fromkeys([*names, *reports]):
         report = reports.get(name, Report())
         if name in names and report.origin != _origin(member, name):
             report = Report()  # it is about another directory
         elif name == member.name:  # a restored single node has the same origin
             report = msgspec.structs.replace(report, erased_us=load_finished(member.context.directory).erased_us)
+        paths = listed_branches(member.context.directory) if name == member.name else report.branches
+        branches += [f"{name}:{path}" for path in paths]
         if report.erased_us >= before_us and not report.doing:
             nodes.append(NodeErasure(name, "finished"))
         elif name not in names:
@@ -266,4 +270,5 @@ async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
         [slot.name for slot in slots.needing(before_us)] if slots is not None else [],
         sorted({report.backup for report in reports.values()} - {""}),
         list(remarks(view, before_us)),
+        branches,
     )

@@ -194,6 +194,7 @@ class SqlPart(ABC):
             analytics_bytes_max=limits.analytics_bytes_max or limits.memory_bytes // ANALYTICS_SHARE,
             temporary_directory=temporary_directory,
             usage_directory=directory / "usage" if node.is_member else None,  # a leased number's are in the journal
+            is_disposable=config.access.disposable,
             statistics_directory=directory / "statistics",
             facts={
                 **profile.facts,

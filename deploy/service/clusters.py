@@ -82,10 +82,13 @@ class Membership(msgspec.Struct, frozen=True):
 
 
 class Source(msgspec.Struct, frozen=True):
-    """The cluster that another one is a copy of, and the last commit timestamp that the copy includes."""
+    """The cluster that another one is a copy of, and the last commit timestamp that the copy includes.
+
+    Without a timestamp the copy is a branch, which has all commits up to the time when it is made.
+    """
 
     identifier: str
-    timestamp_us: int
+    timestamp_us: int | None
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -99,7 +102,7 @@ class CopyOrder(msgspec.Struct, frozen=True):
     """The input of `deploy.service.copy_process`. The last three fields are settings of the new cluster."""
 
     source_directory: str
-    timestamp_us: int
+    timestamp_us: int | None
     scratch_directory: str
     data_directory: str
     journal_segment_bytes: int
@@ -118,7 +121,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """The record of one cluster. Times are Unix times in seconds.
 
     Attributes:
-        recovery_days: How far back the cluster can be copied. 0 disables copies.
+        recovery_days: How far back the cluster can be copied. 0 allows only branches.
         recoverable_since: No earlier time can be copied, however long the recovery period is now.
         policy, policy_version: The policy document or "", and the number of documents that the cluster has had.
         kms_key, is_customer_key: The key that encrypts the cluster or "", and whether a caller has named it.

@@ -1,4 +1,4 @@
-"""Copies a running cluster as it was at a past time: a backup into a scratch directory, and a restore from there.
+"""Branches a running cluster, or copies it as of a past time by a backup into a scratch directory and a restore.
 
 This module runs as a process of its own, because replaying a journal would stall the event loop that routes
 connections. It reads a `CopyOrder` from standard input, and prints a `Failure` if the copy fails. It exits with
@@ -17,13 +17,15 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, read_control_file
+from deploy.admin.api import ControlError, await_commits, borrow_checkpoint, fetch_position, read_control_file
+from deploy.backup.branch import create_branch
 from deploy.backup.create import BackupWriter
 from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.planning import RestorePoint
 from deploy.backup.restore import restore, restore_base_only
 from deploy.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable
 from deploy.config import Config
+from deploy.data.branches import BranchError, update_branches
 from deploy.keys.directory import unlock_for_command
 from deploy.keys.fscrypt import read_wrapped_key, remove_key
 from deploy.service.clusters import CopyOrder, Failure
@@ -40,15 +42,21 @@ def copy(order: CopyOrder) -> None:
         BorealError, OSError: The source is damaged, or the disk is full.
     """
     source = Path(order.source_directory)
-    target = EncryptingTarget(DirectoryTarget(Path(order.scratch_directory) / "backup"))
     config = Config.of(
         data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes, kms_key=order.kms_key
     )
     unlock_for_command(source)
     control = read_control_file(source)
+    if order.timestamp_us is None:
+        if control.is_partial:  # unlike a ControlError, this is not tried again
+            raise BranchError("the source's tables are on storage nodes; restore a backup instead")
+        create_branch(source, config)
+        return
+    target = EncryptingTarget(DirectoryTarget(Path(order.scratch_directory) / "backup"))
     # A checkpoint of the present tables is of no use for an earlier time, but the source's own base snapshot is.
     with borrow_checkpoint(source, oldest=True) as base:
         writer = BackupWriter(target, source)
+        await_commits(source)  # the source may be a follower
         writer.advance_to(fetch_position(source))
         if base.exists() and writer.put_base(base).commit_ts > order.timestamp_us:
             raise Unreachable("the source's base snapshot is later than that time")
@@ -75,11 +83,14 @@ def main() -> None:
     """Carry out the order on standard input."""
     order = msgspec.json.decode(sys.stdin.buffer.readline(), type=CopyOrder)
     threading.Thread(target=_exit_with_service, daemon=True).start()
-    os.nice(10)
+    if order.timestamp_us is not None:
+        os.nice(10)
     tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
     try:
         copy(order)
-        if read_wrapped_key(data := Path(order.data_directory)):
+        if (data := Path(order.data_directory)).exists():
+            update_branches(Path(order.source_directory), data)
+        if read_wrapped_key(data):
             remove_key(data)  # the copy sleeps until its first client
     except ControlError as error:
         print(error, flush=True)

@@ -14,6 +14,7 @@ import logging
 import os
 import shutil
 import sys
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -29,7 +30,7 @@ from journal.errors import BorealError
 logger = logging.getLogger(__name__)
 
 COPIES_MAX = 2
-"""How many copies are made at a time. The others wait in status CREATING."""
+"""How many copies of a past time are made at a time, and how many branches. The others wait in status CREATING."""
 RETRY_SECONDS = 10.0
 SCRATCH_NAME = "scratch"
 _ROOT = Path(__file__).parents[2]
@@ -43,6 +44,7 @@ class Lifecycle:
         self._supervisor = supervisor
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._copying = asyncio.Semaphore(COPIES_MAX)
+        self._branching = asyncio.Semaphore(COPIES_MAX)  # a branch must not wait for long replays
 
     def follow(self, old: Cluster | None, new: Cluster) -> None:
         """Start the work that a saved change calls for. `old` is None for a record that is new or was just loaded."""
@@ -96,7 +98,8 @@ class Lifecycle:
         cluster, directory = self._store.get(identifier), self._store.directory(identifier)
         assert cluster is not None
         assert cluster.source is not None
-        async with self._copying:
+        is_branch = cluster.source.timestamp_us is None
+        async with self._branching if is_branch else self._copying:
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
             try:
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
@@ -112,6 +115,8 @@ class Lifecycle:
         async with self._store.lock(identifier):
             cluster = self._store.get(identifier)
             if cluster is not None and cluster.status == "CREATING":
+                if is_branch:  # its journal begins after the API call
+                    cluster = replace(cluster, recoverable_since=round(time.time(), 3))
                 await self._store.save(replace(cluster, status="FAILED" if failure else "ACTIVE", failure=failure))
 
     async def _run_copy_process(self, cluster: Cluster, source: Source) -> Failure | None:

@@ -252,15 +252,9 @@ class Operations:
             caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
-        if not source.recovery_days:
-            raise invalid(f"cluster {source.identifier} cannot be a source, because its recoveryPeriodInDays is 0")
-        earliest, seconds = source.earliest_recoverable(now), point.target.timestamp_us / 1e6
-        if not earliest <= seconds <= now:
-            raise invalid(
-                f"cluster {source.identifier} can be recovered from {_time(earliest)} to {_time(now)}, but not to "
-                f"{_time(seconds)}"
-            )
-        origin = Source(source.identifier, point.target.timestamp_us)
+        if point.target is not None:
+            _require_recoverable(source, point.target.timestamp_us / 1e6, now)
+        origin = Source(source.identifier, point.target.timestamp_us if point.target else None)
         if source.kms_key:
             cluster = replace(cluster, kms_key=source.kms_key, is_customer_key=source.is_customer_key)
         return replace(cluster, status="CREATING", source=origin, recovery_days=source.recovery_days)
@@ -463,6 +457,17 @@ def _time(seconds: float) -> str:
 
 def _not_found(name: str, message: str, kind: str = "cluster") -> ApiError:
     return ApiError("ResourceNotFoundException", message, resourceId=name, resourceType=kind)
+
+
+def _require_recoverable(source: Cluster, seconds: float, now: float) -> None:
+    if not source.recovery_days:
+        raise invalid(f"cluster {source.identifier} cannot be a source, because its recoveryPeriodInDays is 0")
+    earliest = source.earliest_recoverable(now)
+    if not earliest <= seconds <= now:
+        raise invalid(
+            f"cluster {source.identifier} can be recovered from {_time(earliest)} to {_time(now)}, but not to "
+            f"{_time(seconds)}"
+        )
 
 
 def _conflict(cluster: Cluster, predicate: str) -> ApiError:

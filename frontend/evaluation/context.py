@@ -129,6 +129,10 @@ class Context(Protocol):
         """Check whether the session started with boreal.read_only_session = on or rollback."""
 
     @property
+    def tries_changes(self) -> bool:
+        """Check whether a read-only session may write: it is rollback-only, or asked for that on a disposable node."""
+
+    @property
     def is_rollback_only(self) -> bool:
         """Check whether the session started with boreal.read_only_session = rollback."""
 

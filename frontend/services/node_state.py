@@ -63,6 +63,7 @@ class NodeOptions:
         analytics_bytes_max: Memory limit of the process that keeps tables as columns.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
+        is_disposable: Whether sessions that ask to be rollback-only may commit.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
         access_rules, name_mappings: Return the current contents of pg_hba.conf and pg_ident.conf.
     """
@@ -81,6 +82,7 @@ class NodeOptions:
     retention_us: int = 0
     cluster: str = ""
     is_alone: bool = True
+    is_disposable: bool = False
     profile: Profile = PROFILES["postgres"]
     access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
     name_mappings: Callable[[], list[NameMapping | FaultyLine]] = list

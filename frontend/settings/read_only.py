@@ -12,7 +12,8 @@ a plan that was made for a session that may write, and running a plan needs no c
 
 With the value `rollback`, the session is *rollback-only*. The same checks apply, except that they let through DML, DDL
 inside a transaction block, and the functions of sequences. `TransactionBlock` makes these harmless: it proposes
-nothing, takes no locks and does not spill to disk. The session has private copies of the sequences.
+nothing, takes no locks and does not spill to disk. The session has private copies of the sequences. On a node with the
+setting `disposable`, only the checks apply, and the session commits like any other.
 """
 
 from __future__ import annotations

@@ -72,7 +72,7 @@ def begin_cluster(
     """
     # The founding members are restored independently, so they derive the timeline from data that they share.
     seed = events.hash + cluster.encode() if founders else used_us.to_bytes(8, "big")
-    events.set_timelines(timelines.branch(events.written_lsn, seed))
+    events.set_timelines(timelines.branch(events.written_lsn - events.timelines.offset, seed))
     configuration = Configuration()
     if founders:
         configuration = configuration_of(

@@ -19,7 +19,7 @@ class Superuser:
     """The authorization part of a context, for a role that has all privileges."""
 
     catalog: Catalog
-    is_read_only_session = is_rollback_only = reads_history = is_restricted = False
+    is_read_only_session = is_rollback_only = tries_changes = reads_history = is_restricted = False
     role_oid = session_role_oid = BOOTSTRAP_ROLE_OID
 
     @property

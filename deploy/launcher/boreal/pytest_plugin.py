@@ -1,4 +1,4 @@
-"""The pytest fixtures `boreal_node` and `boreal_database`, and `boreal_dsql_node` and `boreal_dsql` for Aurora DSQL.
+"""The pytest fixtures `boreal_node`, `boreal_database` and `boreal_branch`, and two more for Aurora DSQL.
 
 pytest loads this module in every project that has Boreal installed, so it imports `boreal.testing` only when a test
 uses a fixture.
@@ -32,6 +32,13 @@ def boreal_database(boreal_node: Node) -> Iterator[Database]:
     """Yield an empty Boreal database, which is dropped after the test. Connect to `boreal_database.dsn`."""
     with boreal_node.database() as database:
         yield database
+
+
+@pytest.fixture
+def boreal_branch(boreal_node: Node) -> Iterator[Node]:
+    """Yield a copy-on-write branch of `boreal_node`, with its data and roles. It is deleted after the test."""
+    with boreal_node.branch() as node:
+        yield node
 
 
 @pytest.fixture(scope="session")

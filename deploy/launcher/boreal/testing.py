@@ -20,6 +20,7 @@ a token for `admin`, and `environment` has the variables with which AWS's connec
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import secrets
@@ -97,6 +98,8 @@ class Node:
     """A context manager that runs a single node in a temporary directory, on free ports.
 
     Args:
+        branch_from: The data directory of a running node or full member. This node then starts as a copy-on-write
+            branch of it, with its data and roles, but not its settings.
         **settings: Node settings, such as `retention_hours=1` (see docs/reference/settings.md). `BOREAL_*` environment
             variables are ignored, so that settings meant for another node cannot affect tests.
 
@@ -115,8 +118,10 @@ class Node:
     environment: Mapping[str, str]
     endpoint: str
     http_url: str
+    data_directory: Path
 
-    def __init__(self, **settings: Setting) -> None:
+    def __init__(self, *, branch_from: Setting = "", **settings: Setting) -> None:
+        self._source = branch_from
         self._settings = settings
 
     def __enter__(self) -> Self:
@@ -124,6 +129,9 @@ class Node:
             directory = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="boreal-"))
             self._log = Path(directory, "log")
             settings = {"data_directory": f"{directory}/data", "pg_port": 0, "http_port": 0, **self._settings}
+            self.data_directory = Path(str(settings["data_directory"]))
+            if self._source:
+                settings["kms_key"] = self._create_branch()
             with self._log.open("wb") as log:
                 supervisor = subprocess.Popen(
                     ["/bin/sh", "-c", _SUPERVISOR, "boreal.testing", directory, *_COMMAND, "start"],
@@ -138,11 +146,11 @@ class Node:
             ready = self._wait_until_ready(supervisor)
             self._host, self._port = ready["host"], int(ready["port"])
             self._socket = Path(
-                str(settings.get("pg_socket_directory") or settings["data_directory"]), f".s.PGSQL.{self._port}"
+                str(settings.get("pg_socket_directory") or self.data_directory), f".s.PGSQL.{self._port}"
             )
             initial = Database(self._host, self._port, _SUPERUSER, "postgres")
             if settings.get("profile", "postgres") != "postgres":
-                initial = self._with_token(initial, Path(str(settings["data_directory"]), "dsql.env"))
+                initial = self._with_token(initial, self.data_directory / "dsql.env")
             self.initial_database, self.dsn, self.environment = initial, initial.dsn, initial.environment
             self.endpoint = initial.environment.get("CLUSTER_ENDPOINT", self._host)
             self.http_url = f"http://{ready['http']}"
@@ -172,6 +180,24 @@ class Node:
             yield replace(self.initial_database, name=name, environment=environment)
         finally:
             self._execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
+
+    def branch(self) -> Node:
+        """Return a node for a `with` block, which starts with this node's settings and all that it has committed."""
+        own = ("data_directory", "pg_port", "http_port")
+        settings = {name: value for name, value in self._settings.items() if name not in own}
+        return Node(branch_from=self.data_directory, **settings)
+
+    def _create_branch(self) -> str:
+        """Create the data directory from the source, and return its KMS key or ""."""
+        command = [*_COMMAND, "branch", str(self.data_directory), "--from", str(self._source), "--json"]
+        command += ["--kms-key", str(self._settings.get("kms_key", ""))]
+        try:
+            output = subprocess.check_output(
+                command, stderr=subprocess.PIPE, env=_environment({}), text=True, timeout=_TIMEOUT_SECONDS
+            )
+        except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
+            raise NodeError(f"could not branch from {self._source}: {error.stderr or error!s}") from None
+        return str(json.loads(output)["kms_key"])
 
     def _with_token(self, database: Database, file: Path) -> Database:
         """Add the variables that the node has written to `file`, and a token for admin if they include a key."""

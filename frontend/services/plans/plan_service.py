@@ -340,6 +340,9 @@ class PlanService:
             )
             snapshot = None
             if reads_history or catalog.version != principal.catalog.version:
+                if reads_history and context.tries_changes and not context.is_rollback_only:
+                    # Unlike a rollback-only session, it may have committed a privilege for itself.
+                    raise read_only.refused("read the past of a disposable node")
                 used = [*recording.dependencies.by_oid, *recording.dependencies.by_type]
                 is_in_routine = variables is not None
                 snapshot = Snapshot(
@@ -363,7 +366,7 @@ class PlanService:
         if context.is_read_only_session:
             check_author(context, bound.required_privileges, bound.functions)
             if runs:
-                _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
+                _require_no_effects(bound, is_rollback_only=context.tries_changes)
         for notice in bound.notices:
             context.notice("00000", notice)
         refused = denial_message(principal, bound.required_privileges, bound.functions)

@@ -126,9 +126,11 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
 def _is_tried(client: Client, node: ast.Statement) -> bool:
     """Check whether a statement is DDL that a rollback-only session may run.
 
-    It must be in a transaction block, which excludes all that acts before COMMIT, such as DROP DATABASE … FORCE.
+    Unless the node is disposable, it must be in a transaction block, which excludes all that acts before COMMIT, such
+    as DROP DATABASE … FORCE.
     """
-    return client.block.modes.is_rollback_only and client.block.state.in_block and isinstance(node, DDL_STATEMENTS)
+    is_harmless = client.block.state.in_block or client.services.options.is_disposable
+    return client.context.tries_changes and is_harmless and isinstance(node, DDL_STATEMENTS)
 
 
 def command_name(node: ast.Statement) -> str:

@@ -72,7 +72,7 @@ class SessionContext:
         "_acting_role", "_path", "_path_key", "_principal", "_scope", "_scope_key", "block", "connection",
         "firing", "is_read_only_session", "is_restricted", "known_scope", "login_role_oid", "notices", "plan_scope",
         "random", "role_oid", "routines", "sequence_functions", "sequences", "services", "session_role_oid", "settings",
-        "statement_us", "system", "transaction_us", "undone_oids",
+        "statement_us", "system", "transaction_us", "tries_changes", "undone_oids",
     )  # fmt: skip
 
     system: SystemInformation
@@ -95,7 +95,7 @@ class SessionContext:
         self.sequences = sequences
         self.sequence_functions = SessionSequenceFunctions(self, block, services.workers)
         self.login_role_oid = self.session_role_oid = self.role_oid = role
-        self.is_read_only_session = self.is_restricted = False
+        self.is_read_only_session = self.tries_changes = self.is_restricted = False
         self.random = random.Random()
         self.statement_us = 0
         self.transaction_us = 0
@@ -439,7 +439,7 @@ class SessionContext:
             for name, value in settings:
                 require_settable(self.principal, name)
                 if self.is_read_only_session:
-                    read_only.require_harmless(name, value, is_rollback_only=self.is_rollback_only)
+                    read_only.require_harmless(name, value, is_rollback_only=self.tries_changes)
                 is_configuration = name == "default_text_search_config"
                 stack.enter_context(
                     self.settings.overridden(name, configuration_setting(self, value) if is_configuration else value)
@@ -466,9 +466,9 @@ class SessionContext:
         """
         require_short(name, value or "")
         if self.is_read_only_session:
-            read_only.require_harmless(name, value, is_rollback_only=self.is_rollback_only)
+            read_only.require_harmless(name, value, is_rollback_only=self.tries_changes)
         if name.lower() == READ_ONLY_SESSION:
-            if self.is_read_only_session and not self.is_rollback_only:
+            if self.is_read_only_session and not self.tries_changes:
                 return "on"
             hint = f"Connect with the option -c {READ_ONLY_SESSION}=on."
             raise SqlError("55P02", f'parameter "{name}" cannot be set after connection start', hint=hint)

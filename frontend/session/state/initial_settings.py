@@ -53,9 +53,10 @@ def apply(context: SessionContext, startup: Startup) -> None:
             if startup.replication:
                 raise read_only.refused("start a WAL sender")
             context.is_read_only_session = True
+            context.tries_changes = mode == "rollback"
             if mode == "on":
                 settings.set_base("default_transaction_read_only", "on")
-            else:
+            elif not context.services.options.is_disposable:
                 settings.set_base("default_transaction_isolation", "repeatable read")
                 context.block.modes.is_rollback_only = True
                 context.sequences.make_private()

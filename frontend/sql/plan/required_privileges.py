@@ -195,7 +195,7 @@ def check_functions(context: Context, functions: Set[int], role: int | None = No
     """
     if context.is_read_only_session:
         check_author(context, (), functions)
-        if function := first_with_effects(functions, is_rollback_only=context.is_rollback_only):
+        if function := first_with_effects(functions, is_rollback_only=context.tries_changes):
             raise read_only.refused(f"execute {function}")
     if context.reads_history and (error := old_definition_denial(context.principal, functions, context.catalog)):
         raise error

@@ -134,8 +134,11 @@ def test_a_plain_service_joins_and_its_copies_are_replicated(tmp_path: Path) -> 
         assert dsql.get_cluster(identifier=old["identifier"])["tags"] == {"a": "b"}
         copy = dsql.create_cluster(source={"pointInTime": {**point, "target": {"timestamp": time.time()}}})
         dsql.get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
+        dsql._serializer = dsql._serializer._serializer  # boto3's validator requires a target
+        branch = dsql.create_cluster(source={"pointInTime": point})
+        dsql.get_waiter("cluster_active").wait(identifier=branch["identifier"], WaiterConfig=QUICKLY)
         fleet.destroy(1)
-        for each in (old, copy):
+        for each in (old, copy, branch):
             assert fleet.run(2, each, "SELECT count(*) FROM t") == [(20000,)]
 
 
