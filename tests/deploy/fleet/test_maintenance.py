@@ -44,7 +44,7 @@ def test_backups_continue_from_another_region(tmp_path: Path, monkeypatch: pytes
         assert json.loads(boreal("verify", "--json", "--data", tmp_path / "restored"))["view_position"] >= position
 
 
-def test_verification_gives_way_and_finds_damage(tmp_path: Path) -> None:
+def test_verification_yields_and_finds_damage(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=0.3, verify_seconds=2) as fleet:
         first, _ = fleet.pair()
         fleet.run(0, first, "CREATE TABLE t AS SELECT g, md5(g::text) FROM generate_series(1, 50000) g")
