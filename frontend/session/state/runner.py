@@ -339,13 +339,13 @@ class Runner:
     def prepare(self, transaction: Transaction, parameters: Sequence[Any]) -> ExecutionState:
         """Reset and return the reusable execution state for a statement that runs in a single call."""
         state = self.state
-        block = self._block
+        constraints = self._block.constraints
         state.transaction = transaction
         state.reader = None  # it would keep an earlier transaction's writes alive
         state.parameters = parameters
         state.processed = 0
-        state.deferred = block.constraints.pending
-        state.constraints_deferred = block.constraints.modes
+        state.deferred = constraints.pending
+        state.constraints_deferred = constraints.modes
         return state
 
     def run_inline(self, planned: PlannedStatement, parameters: Sequence[Any]) -> Any:
