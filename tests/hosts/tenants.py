@@ -135,9 +135,13 @@ def features() -> None:
         shell(f"boreal status --data {cluster.data} && boreal backup /tmp/{cluster.id} --base --data {cluster.data}")
         assert not shell(f"find {cluster.data} -user root")
         cluster.client.call("UpdateCluster", identifier=cluster.id, recoveryPeriodInDays=2)
-        point = {"sourceClusterIdentifier": cluster.id, "target": {"time": time.time()}}
+        point = {"sourceClusterIdentifier": cluster.id, "target": {"timestamp": time.time()}}
         copy = Cluster(cluster.client, source={"pointInTime": point})
         assert copy.run("TABLE t") == [[1]]
+        branch = Cluster(cluster.client, source={"pointInTime": {"sourceClusterIdentifier": cluster.id}})
+        ours, theirs = ({file.stat().st_ino for file in each.data.rglob("*.sst")} for each in (cluster, branch))
+        assert bool(ours & theirs) == (cluster is plain)
+        assert branch.run("TABLE t") == [[1]]
         copy.client.call("DeleteCluster", identifier=copy.id)
         wait_until(lambda: not list(SERVICE.glob(f"clusters/{copy.id}*")))  # noqa: B023 - it is called at once
     shell(f"boreal key rotate --data {encrypted.data} && systemctl reload boreal-serve")
