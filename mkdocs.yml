@@ -29,6 +29,7 @@ nav:
       - docs/guides/deploy.md
       - docs/guides/scale-out.md
       - docs/guides/serve.md
+      - docs/guides/isolation.md
       - docs/guides/fleet.md
       - docs/guides/secure.md
       - docs/guides/encryption.md

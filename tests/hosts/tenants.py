@@ -26,7 +26,7 @@ from frontend.wire.auth.access_keys import AccessKeys
 
 SERVICE = Path("/var/lib/boreal-service")
 DROP_INS = Path("/etc/systemd/system/boreal-serve.service.d")
-KMS_KEY = Path("/etc/boreal/kms.key")
+KMS_KEY = Path("/etc/boreal/kms-key")
 AWS_SECRET = "made-up-secret-of-the-service"
 SECONDS_MAX = 600
 
@@ -221,7 +221,7 @@ def takeover() -> None:
     assert "no such cluster" in hostile.attack(f"{other}; confinement.call(object, 'keep_awake')")
     pid, pickled = hostile.pid, f"cos\nmkdir\n(V{SERVICE}/taken\ntR.".encode()
     hostile.attack(
-        "subprocess.Popen(['sleep', '9999'], start_new_session=True)\n"
+        "subprocess.Popen(['sleep', '9999'], start_new_session=True); gc.unfreeze()\n"
         "[channel] = [x for x in gc.get_objects() if type(x).__name__ == '_ClusterProcess']\n"
         f"channel._channel.send(Forked({victim.pid})); channel._channel.write({pickled!r}, 0)"
     )
