@@ -110,7 +110,7 @@ def calling(
     line = msgspec.json.encode(request) + b"\n"
     with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reader:
         with system.short_path(directory.parents[1] / SOCKET_NAME) as path:
-            # With a timeout this would fail at once while another account fills the backlog.
+            # With a timeout this would fail immediately while another account fills the backlog.
             if number := connection.connect_ex(path):
                 raise ConnectionError(number, f"`boreal serve` is not running in {directory.parents[1]}")
         connection.settimeout(seconds_max)

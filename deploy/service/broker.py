@@ -84,7 +84,7 @@ class _Broker(socketserver.ThreadingUnixStreamServer):
                 request.settimeout(CALL_SECONDS_MAX)
                 try:
                     reply = Reply(msgspec.Raw(msgspec.json.encode(self._answer(request, held))))
-                except (BorealError, InvalidSignature, OSError, ValueError) as error:
+                except (BorealError, InvalidSignature, OSError, RecursionError, ValueError) as error:
                     reply = Reply(refusal=(str(error), type(error).__name__))
                 request.sendall(msgspec.json.encode(reply) + b"\n")
                 request.settimeout(None)

@@ -52,7 +52,7 @@ def restart(*, isolates: bool = True, **settings: object) -> None:
     (DROP_INS / "zz.conf").write_text(f"[Unit]\nStartLimitBurst=100\n[Service]\nEnvironment={variables}\n")
     shell("systemctl stop boreal-serve")
     if "fleet_host" in settings:
-        shell(f"runuser -u boreal -- boreal fleet init --config /etc/boreal/service.toml")
+        shell("runuser -u boreal -- boreal fleet init --config /etc/boreal/service.toml")
     shell("systemctl daemon-reload && systemctl start boreal-serve")
 
 
@@ -143,7 +143,7 @@ def features() -> None:
         assert bool(ours & theirs) == (cluster is plain)
         assert branch.run("TABLE t") == [[1]]
         copy.client.call("DeleteCluster", identifier=copy.id)
-        wait_until(lambda: not list(SERVICE.glob(f"clusters/{copy.id}*")))  # noqa: B023 - it is called at once
+        wait_until(lambda: not list(SERVICE.glob(f"clusters/{copy.id}*")))  # noqa: B023 - it is called immediately
     shell(f"boreal key rotate --data {encrypted.data} && systemctl reload boreal-serve")
     KMS_KEY.rename("/root/key")
     wait_until(lambda: not (encrypted.data / "journal").exists())
@@ -183,7 +183,11 @@ def takeover() -> None:
     assert [each.value for each in names] == [hostile.endpoint]
 
     files = [each for each in SERVICE.rglob("*") if each.is_file() and hostile.id not in each.parts]
-    files += [KMS_KEY, hostile.data.with_name("cluster.json"), *(Path(f"/proc/{service}", x) for x in ("environ", "mem"))]
+    files += [
+        KMS_KEY,
+        hostile.data.with_name("cluster.json"),
+        *(Path(f"/proc/{service}", x) for x in ("environ", "mem")),
+    ]
     assert hostile.attack(f"assert not [x for x in {list(map(str, files))} if os.access(x, os.R_OK)]") == "done"
     sockets = [SERVICE / "service.sock", victim.data / ".s.PGSQL.5432", system / ".s.PGSQL.5432"]
     for code in (
@@ -214,7 +218,9 @@ def takeover() -> None:
         assert hostile.attack(code) == "done"
         assert reason in refusal(lambda: fetch_position(hostile.data))
     forged = {"url": "", "token": "", "pg_host": str(victim.data), "pg_port": 5432}
-    assert hostile.attack(f"os.unlink('control.json'); Path('control.json').write_text('{json.dumps(forged)}')") == "done"
+    assert (
+        hostile.attack(f"os.unlink('control.json'); Path('control.json').write_text('{json.dumps(forged)}')") == "done"
+    )
     shell(f"! boreal sql --data {hostile.data} -c 'TABLE t'")
 
     other = f"confinement.current = confinement.Confinement(0, '{victim.data.parent}')"

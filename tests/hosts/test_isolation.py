@@ -1,6 +1,6 @@
 """The shipped unit isolates accounts, even from a tenant who runs code in its cluster's process.
 
-Method: install a package with a back door on a host, and run the scenarios of `tests.hosts.tenants` there. A container
+Method: install a package with a backdoor on a host, and run the scenarios of `tests.hosts.tenants` there. A container
 has only the cgroup controllers that its host passes on, so the limits are tested by booting the same files in QEMU.
 """
 
@@ -22,7 +22,7 @@ from tests.hosts.machines import Machine, Machines, run
 pytestmark = test_deploy.pytestmark
 
 PROGRAM = "/opt/boreal/current/bin/python3 -u /root/tenants.py"
-BACK_DOOR = """
+BACKDOOR = """
 import gc, os, signal, socket, subprocess
 from pathlib import Path
 from deploy import confinement
@@ -52,7 +52,7 @@ def host() -> Iterator[Machine]:
         (releases := machine.root / "opt/boreal").mkdir()
         run("tar", "-xf", build(directory / "packages"), "-C", releases)
         [package] = releases.glob("*/lib/*/*/frontend")  # the fork server imports all its modules
-        (package / "back_door.py").write_text(BACK_DOOR)
+        (package / "backdoor.py").write_text(BACKDOOR)
         shutil.copy(Path(__file__).with_name("tenants.py"), machine.root / "root")
         machine.run("/opt/boreal/*/bin/activate")
         yield machine
@@ -73,9 +73,11 @@ def test_exhaustion_does_not_fail_a_neighbor(host: Machine, tmp_path: Path) -> N
     run("mkfs.ext4", "-q", "-d", host.root, image := tmp_path / "image", "3G")
     console = run(
         *("qemu-system-x86_64", "-m", "2G", "-cpu", "Nehalem", "-nographic", "-nic", "none", "-no-reboot"),
+        *("-icount", "shift=1"),  # the clock counts instructions, so a slow machine causes no timeouts
         *("-drive", f"file={image},format=raw,if=none,id=disk", "-device", "nvme,drive=disk,serial=1"),
         *("-kernel", *tmp_path.glob("boot/vmlinuz*"), "-append"),
-        f'root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off systemd.run="{PROGRAM} exhaustion"',
+        "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off "
+        f'systemd.run="{PROGRAM} exhaustion"',
         input="",
         errors="replace",
         timeout=3600,
