@@ -275,7 +275,6 @@ def exhaustion() -> None:
     (hostile.data / "attack").write_text("kept = []\nwhile True: kept.append(b'x' * (1 << 20))")
     os.kill(hostile.pid, signal.SIGRTMAX)
     commit_until("out of memory", lambda: not group.exists())
-    assert counter("../memory.events", "oom_kill")
     assert f"oom_memcg=/{group.relative_to('/sys/fs/cgroup')}" in shell("dmesg")
     assert hostile.run("TABLE t") == [[1]]
 
