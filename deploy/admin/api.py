@@ -107,11 +107,12 @@ class LeaderOrder(msgspec.Struct, forbid_unknown_fields=True):
     name: str = ""
 
 
-class DrainOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Request to start or stop moving all replicas off a storage node."""
+class DrainOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Request to start or stop moving all replicas off a storage node, or to forget one that `is_gone` for good."""
 
     name: str
     is_draining: bool = True
+    is_gone: bool = False
 
 
 class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):

@@ -132,6 +132,8 @@ class AdminHandlers:
         order = await self._decode_request(request, DrainOrder)
         if self._control.placer is None:
             return _answer("this node does not place ranges; run the command on a member that is not a witness")
+        if order.is_gone:
+            return _answer(await self._control.placer.forget(order.name))
         return _answer(await self._control.placer.set_draining(order.name, is_draining=order.is_draining))
 
     async def _erasure(self, request: web.Request) -> web.Response:

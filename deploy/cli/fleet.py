@@ -87,7 +87,7 @@ def status(cluster: str | None, data: Path, as_json: bool) -> None:
         for each in found.hosts:
             host, nodes = each.host, str(each.node_count)
             if cluster is not None:
-                own = [node for node in found.placements[0].nodes if node.host == host.name]
+                own = [node for node in found.placements[0].all_nodes if node.host == host.name]
                 nodes = ", ".join(f"{node.slot.role} ({node.state})" for node in own)
             state = f"{each.state}, draining" if host.is_draining else each.state
             listing.add_row(

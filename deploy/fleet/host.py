@@ -15,8 +15,10 @@ from deploy.admin.api import ControlError, fetch_node_state
 from deploy.config import ConfigError
 from deploy.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.fleet.control import Control
+from deploy.fleet.growth import Growth
 from deploy.fleet.identity import LINK, RELAY, host_contexts, own_host
 from deploy.fleet.links import Links, Presence, Unavailable
+from deploy.fleet.loads import Loads
 from deploy.fleet.nodes import LocalNodes
 from deploy.fleet.port import FleetPort
 from deploy.fleet.registry import MEMBERS, Registry
@@ -36,8 +38,6 @@ logger = logging.getLogger(__name__)
 PUBLISH_SECONDS = 1.0
 CATCH_UP_SECONDS_MAX = 3.0
 """How long a host that restarts looks for revocations that it has missed before it serves clients."""
-FREE_BYTES_MIN = 256 << 20
-"""A host with less free space gets no new nodes."""
 _LISTED_MAX = 3
 _IS_READY = Kind[bool, bool]("is ready")
 
@@ -80,7 +80,9 @@ class FleetHost:
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
         self._repair = Repair(settings, control, links, tasks, store, supervisor)
         self.calls: Calls = Registry(settings, control, links, store)
-        relay = Relay(settings, state, links, tasks, store, supervisor, contexts[1])
+        loads = Loads(links, tasks, supervisor)
+        Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
+        relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])
         self.destinations: Destinations = relay
         handlers = {LINK: links.endpoint.admit, RELAY: relay.serve}
         port = FleetPort(contexts[0], handlers, self._nodes.find, supervisor, tasks)
@@ -142,7 +144,7 @@ class FleetHost:
         return changes
 
     async def _publish(self) -> None:
-        self._links.announce(has_space=shutil.disk_usage(self._settings.directory).free >= FREE_BYTES_MIN)
+        self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
         if self._state.version:
             await self._control.change(self._changes)
 
@@ -207,7 +209,9 @@ class FleetHost:
                 placement.slots
             ):
                 degraded.append(key)
-            elif any(node.state != "member" or state.hosts[node.host].is_draining for node in placement.nodes):
+            elif any(node.state != "member" for node in placement.nodes) or any(
+                state.hosts[node.host].is_draining for node in placement.all_nodes
+            ):
                 moving.append(key)
         for keys, what in ((degraded, "fewer than three members are up"), (moving, "members have yet to move")):
             if keys:

@@ -21,6 +21,7 @@ logger = logging.getLogger(__name__)
 
 REDIAL_SECONDS = 0.5
 CALL_SECONDS_MAX = 30.0
+FREE_BYTES_MIN = 256 << 20
 
 Body = TypeVar("Body")
 Result = TypeVar("Result")
@@ -42,6 +43,7 @@ class Presence(msgspec.Struct, frozen=True):
         version, applied_version: That of its copy of the state, and that which its records and access keys reflect.
         demanded: The placements whose nodes must all run, because one on this host has demand.
         hears: The hosts that it is connected to.
+        free_bytes: Its free disk space, rounded down to a power of two so that it rarely changes.
     """
 
     name: str
@@ -51,8 +53,13 @@ class Presence(msgspec.Struct, frozen=True):
     applied_version: int = 0
     demanded: frozenset[str] = frozenset()
     hears: frozenset[str] = frozenset()
-    has_space: bool = True
+    free_bytes: int = FREE_BYTES_MIN
     is_stopping: bool = False
+
+    @property
+    def has_space(self) -> bool:
+        """Check whether the host's disk has room for new nodes."""
+        return self.free_bytes >= FREE_BYTES_MIN
 
 
 _PRESENCE = Kind[Presence, None]("presence")

@@ -32,9 +32,9 @@ ADOPTIONS_MAX = 50
 
 
 def member_setting(placement: Placement, node: Node, host: Host) -> MemberSetting:
-    """Return a node's name and address. The first node has the default name, so a single node can become it."""
+    """Return a node's name and address."""
     address = f"{placement.journal}-{node.number}@{host.address}"
-    return MemberSetting(f"node-{node.number}", address, host.port, node.slot.role == "witness")
+    return MemberSetting(node.name, address, host.port, node.slot.role == "witness")
 
 
 class LocalNodes:
@@ -141,7 +141,7 @@ class LocalNodes:
         if (placement := state.placements.get(key)) is None and key not in state.deleted:
             logger.error("the fleet does not know cluster %s, whose files are kept in %s", key, store.directory(key))
             return
-        nodes = [node for node in placement.nodes if node.host == self._links.name] if placement else []
+        nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
         wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
         present = self._identifiers.setdefault(key, set())
         for identifier in list(present):

@@ -18,10 +18,11 @@ import msgspec
 
 from deploy.fleet.identity import RELAY
 from deploy.fleet.links import Links
+from deploy.fleet.loads import Loads
 from deploy.fleet.state import Node, State
 from deploy.fleet.tasks import Tasks
 from deploy.node.file_limits import descriptor_limit
-from deploy.service.channel import Client
+from deploy.service.channel import BUSY_SHARES, Client
 from deploy.service.clusters import ClusterStore
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor, not_active
@@ -32,6 +33,8 @@ from journal.runtime.host import SystemNetwork
 
 CONNECTING_MAX = 32
 CONNECT_SECONDS_MAX = 5.0
+WEIGHT_MIN = 0.25
+"""A node gets new clients in proportion to this plus its idle share. Loads lag, so the idlest must not get all."""
 _CHUNK_BYTES = 256 << 10
 _CANCEL = Kind[tuple[int, int], None]("cancel")
 
@@ -47,6 +50,7 @@ class Relay:
         tasks: Tasks,
         store: ClusterStore,
         supervisor: Supervisor,
+        loads: Loads,
         tls: ssl.SSLContext,
     ) -> None:
         self._settings = settings
@@ -55,6 +59,7 @@ class Relay:
         self._tasks = tasks
         self._store = store
         self._supervisor = supervisor
+        self._loads = loads
         self._tls = tls
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
         self._count_max = descriptor_limit() // 8
@@ -65,7 +70,8 @@ class Relay:
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a node on this host if that needs no waiting, and return whether it was passed."""
         nodes = self._nodes(identifier)
-        is_local = bool(nodes) and nodes[0].host == self._links.name
+        # Any other choice is left to `hand_over`. Drawing twice would favor the nodes on this host.
+        is_local = bool(nodes) and self._is_preferred(nodes[0], nodes)
         return is_local and self._supervisor.offer(nodes[0].identifier, client, message)
 
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
@@ -114,15 +120,28 @@ class Relay:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
     def _nodes(self, identifier: str) -> list[Node]:
-        """Return the nodes that can serve a cluster's clients: this host's first, and the others in random order."""
+        """Return the nodes that can serve a cluster's clients, in the order in which to try them."""
         if (cluster := self._state.clusters.get(identifier)) is None or not cluster.takes_clients:
             return []
         nodes = [
             node
-            for node in self._state.placements[cluster.placement].nodes
-            if node.identifier == identifier and node.state == "member" and self._links.is_up(node.host)
+            for node in self._state.placements[cluster.placement].all_nodes
+            if node.slot.cluster == identifier and node.state == "member" and self._links.is_up(node.host)
+            if node.slot.role == "full" or self._loads.of(node).is_ready
         ]
-        return sorted(nodes, key=lambda node: (node.host != self._links.name, random.random()))
+
+        def rank(node: Node) -> tuple[bool, float]:
+            load = self._loads.of(node)
+            if self._is_preferred(node, nodes):
+                return False, 0.0
+            return not load.is_ready, random.expovariate(WEIGHT_MIN + 1 - load.busy)
+
+        return sorted(nodes, key=rank)
+
+    def _is_preferred(self, node: Node, nodes: list[Node]) -> bool:
+        """Check whether a node is on this host, which saves the relaying, and there is no load to spread."""
+        is_spread = self._loads.of(node).busy > BUSY_SHARES[1] or any(each.slot.role == "gateway" for each in nodes)
+        return node.host == self._links.name and not is_spread
 
     async def _relay(self, node: Node, client: socket.socket, message: Client) -> bool:
         """Start relaying a client. Return False if the host does not answer, and raise SqlError if it refuses."""

@@ -57,13 +57,18 @@ class Slot(msgspec.Struct, frozen=True):
 
 
 class Node(msgspec.Struct, frozen=True):
-    """A node of a journal on one host. Its state only moves forward, so an outdated repair step does no harm."""
+    """A node of a journal on one host. A member's state only moves forward, so an outdated repair does no harm."""
 
     number: int
     host: str
     slot: Slot
     state: Literal["joining", "member", "leaving"] = "member"
     is_founder: bool = False
+
+    @property
+    def name(self) -> str:
+        """Return its name in the journal. The first node has the default name, so a single node can become it."""
+        return f"node-{self.number}"
 
     @property
     def identifier(self) -> str:
@@ -77,6 +82,8 @@ class Placement(msgspec.Struct, frozen=True):
     Attributes:
         journal: Its name among its nodes.
         release: The latest release that all its members have run.
+        extras: Its gateways and storage nodes. `nodes` has only the members.
+        last_extra: The number of the latest of those. It is above those of all members, and is never used again.
     """
 
     journal: str
@@ -84,6 +91,13 @@ class Placement(msgspec.Struct, frozen=True):
     nodes: tuple[Node, ...] = ()
     last_number: int = 0
     release: str = ""
+    extras: tuple[Node, ...] = ()
+    last_extra: int = 1000
+
+    @property
+    def all_nodes(self) -> tuple[Node, ...]:
+        """Return the members, gateways and storage nodes."""
+        return self.nodes + self.extras
 
     @property
     def key(self) -> str:
@@ -182,11 +196,11 @@ class State:
             if (records := self._tables.get(table)) is None:
                 continue  # a later release has added the table
             if isinstance(old := records.pop(name, None), Placement):
-                self.node_counts.subtract(node.host for node in old.nodes)
+                self.node_counts.subtract(node.host for node in old.all_nodes)
             if row.body:
                 body = self._cipher.decrypt(row.body) if table == "key" else row.body
                 records[name] = msgspec.json.decode(body, type=_TYPES[table])
                 if table == "placement":
-                    self.node_counts.update(node.host for node in records[name].nodes)
+                    self.node_counts.update(node.host for node in records[name].all_nodes)
             elif table == "placement":
                 self.deleted.add(name)

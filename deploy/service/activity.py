@@ -11,6 +11,7 @@ from collections import defaultdict
 
 from deploy.service.audit import LOGINS_FILE_NAME, AuditLog, Entry, Identity
 from deploy.service.channel import LOGINS_MAX, Activity, Login, Series
+from deploy.service.clusters import cluster_of
 from deploy.service.settings import ServiceSettings
 from frontend.wire.auth.iam import action_for
 
@@ -57,7 +58,7 @@ class ClusterActivity:
             user_agent="",
             read_only=True,
             user_identity=Identity(arn=login.principal) if is_known else None,
-            request_parameters={"identifier": identifier, "role": login.role, "database": login.database},
+            request_parameters={"identifier": cluster_of(identifier), "role": login.role, "database": login.database},
             error_code="AccessDenied" if login.reason else None,
             error_message=login.reason or None,
             event_count=count,

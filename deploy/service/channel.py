@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from deploy.monitoring.status import NodeStatus
 
+BUSY_SHARES = (0.3, 0.7)
+"""A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
 Demand = Literal["starting", "active", "ending", "none"]
 
 
@@ -78,6 +80,34 @@ class Forked(msgspec.Struct, frozen=True):
     pid: int
 
 
+class StorageState(msgspec.Struct, frozen=True):
+    """A storage node as a member sees it. It `is_complete` if it answers, and its region has all its replicas."""
+
+    replica_count: int = 0
+    is_reachable: bool = False
+    is_draining: bool = False
+    is_complete: bool = False
+
+
+class NodeLoad(msgspec.Struct, omit_defaults=True):
+    """What the fleet scales a cluster by. Only members report the last three fields.
+
+    Attributes:
+        busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
+        is_ready: It can commit, and read all tables.
+        size_bytes: The approximate size of all tables and indexes.
+        uses_columns: It has recently run an analytic query on columns.
+        storage: The storage nodes in the range map, by name.
+    """
+
+    busy: float = 0.0
+    client_count: int = 0
+    is_ready: bool = False
+    size_bytes: int = 0
+    uses_columns: bool = False
+    storage: dict[str, StorageState] = {}
+
+
 class Status(msgspec.Struct, frozen=True):
     """The cluster is ready. Sent after every change, and regularly as a heartbeat.
 
@@ -95,6 +125,7 @@ class Status(msgspec.Struct, frozen=True):
     is_refusal: bool = False
     demand: Demand = "active"
     is_paused: bool = False
+    load: NodeLoad | None = None
 
 
 class Login(msgspec.Struct, frozen=True):

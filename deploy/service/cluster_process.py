@@ -49,6 +49,7 @@ from deploy.service.channel import (
     Wake,
 )
 from deploy.service.idle_sessions import IdleSessions
+from deploy.service.node_load import LoadMeter
 from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
 from deploy.service.wake_file import write_lag, write_wake_time
 from frontend.offload.channel import Channel
@@ -161,6 +162,7 @@ class _ClusterProcess:
         loop.add_signal_handler(signal.SIGHUP, node.reload)
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
+        meter, load = LoadMeter(node), None
         shortest, longest = POLL_SECONDS
         while not self.must_stop and node.fatal is None:
             if self._must_reload:
@@ -178,7 +180,8 @@ class _ClusterProcess:
                     self._begin_transition("ending", self._end_demand())
             if time.monotonic() >= heartbeat_at:
                 private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
-            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused)
+                load = meter.measure()
+            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load)
             if (status != sent or is_refusal) and self._channel.offer(status):
                 sent = status
                 if is_refusal:

@@ -45,7 +45,13 @@ _TEMPORARY = ".tmp"
 
 Status = Literal["PENDING_SETUP", "CREATING", "ACTIVE", "FAILED", "PENDING_DELETE", "DELETING"]
 """A cluster that sleeps is also ACTIVE, because AWS's waiters accept nothing else."""
-Role = Literal["full", "witness"]
+Role = Literal["full", "witness", "gateway", "storage"]
+_NODE_ROLES = {
+    "full": ("journal", "storage", "frontend"),
+    "witness": ("journal",),
+    "gateway": ("frontend",),
+    "storage": ("storage",),
+}
 
 
 class Membership(msgspec.Struct, frozen=True):
@@ -64,15 +70,20 @@ class Membership(msgspec.Struct, frozen=True):
     members: tuple[MemberSetting, ...]
     credentials: tuple[str, str] = ("", "")
 
+    @property
+    def is_member(self) -> bool:
+        """Check whether the node stores the journal."""
+        return "journal" in _NODE_ROLES[self.role]
+
     def settings(self, directory: Path) -> dict[str, Any]:
         """Return the node settings, given the directory of the node's record."""
         authority, identity = (str(directory / name) for name in CREDENTIAL_NAMES)
         return {
             "cluster": self.journal,
-            "node_id": self.number,
-            "roles": ("journal",) if self.role == "witness" else ("journal", "storage", "frontend"),
+            **({"node_id": self.number} if self.is_member else {"node_name": self.own.name}),
+            "roles": _NODE_ROLES[self.role],
             "members": self.members,
-            "joining": not self.is_founder,
+            "joining": self.is_member and not self.is_founder,
             "peer_host": self.own.host,
             "peer_port": self.own.port,
             "peer_ca_file": authority,
@@ -165,6 +176,11 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         return max(self.recoverable_since, now - self.recovery_days * DAY_SECONDS)
 
 
+def cluster_of(identifier: str) -> str:
+    """Return the cluster that a record belongs to. In a fleet, all nodes but full members have records ID-NUMBER."""
+    return identifier.partition("-")[0]
+
+
 class ClusterStore:
     """All cluster records, in memory and on disk. The caller must hold the lock on the service's directory.
 
@@ -210,9 +226,9 @@ class ClusterStore:
             **own,
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),
-            cluster_arn=settings.cluster_arn(cluster.account, cluster.identifier),
+            cluster_arn=settings.cluster_arn(cluster.account, cluster_of(cluster.identifier)),
             kms_key=cluster.kms_key,
-            endpoint=settings.endpoint(cluster.identifier),
+            endpoint=settings.endpoint(cluster_of(cluster.identifier)),
             journal_retention_hours=cluster.journal_retention_hours,
         )
 

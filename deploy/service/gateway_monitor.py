@@ -21,7 +21,8 @@ from deploy.monitoring.host_metrics import HOST_METRICS
 from deploy.monitoring.status import NodeStatus
 from deploy.node.file_limits import descriptor_limit, http_connections_max
 from deploy.node.process import encryption_problems, kms_key_in_use
-from deploy.service.gateway_pool import BUSY_SHARES, GatewayPool
+from deploy.service.channel import BUSY_SHARES
+from deploy.service.gateway_pool import GatewayPool
 from frontend.http.app import HttpServer
 from frontend.http.auth import Login
 from frontend.http.browsers import BrowserPolicy

@@ -24,7 +24,7 @@ from itertools import count
 from typing import NamedTuple
 
 from deploy.config import Config
-from deploy.service.channel import Accepted, Load, Reload, Report, Start
+from deploy.service.channel import BUSY_SHARES, Accepted, Load, Reload, Report, Start
 from deploy.service.fork_server import Child
 from deploy.service.gateway_probe import MemberProbe
 from deploy.service.router import ClientConnection
@@ -36,8 +36,6 @@ from frontend.wire.tls import FIRST_BYTE, ServerTls
 
 logger = logging.getLogger(__name__)
 
-BUSY_SHARES = (0.3, 0.7)
-"""A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
 GROW_SECONDS = 1.0
 """The least time between a change and the next addition, in which the new gateway's load shows."""
 SHRINK_SECONDS = 5.0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import math
 import os
@@ -21,6 +20,7 @@ from deploy.node.process import prepare_process, tune_garbage_collection
 from deploy.node.server import Node
 from deploy.service.channel import Accepted, Load, Reload, Report, Start, Stopped, Stopping
 from deploy.service.cluster_process import LOCK_SECONDS_MAX
+from deploy.service.node_load import client_count, runnable_seconds
 from frontend.offload.channel import Channel
 from journal.errors import BorealError
 
@@ -65,7 +65,7 @@ class _GatewayProcess:
         self._used_at = time.monotonic()
         self._uses = (0, 0)
         self._busy = 0.0
-        self._measured = time.monotonic(), _runnable_seconds()
+        self._measured = time.monotonic(), runnable_seconds()
 
     async def run(self) -> float:
         """Start the node, serve, and stop it. Return the seconds after which a gateway must run again.
@@ -83,7 +83,7 @@ class _GatewayProcess:
             return math.inf
         starting.result()
         tune_garbage_collection()
-        self._used_at, self._measured = time.monotonic(), (time.monotonic(), _runnable_seconds())
+        self._used_at, self._measured = time.monotonic(), (time.monotonic(), runnable_seconds())
         reported_at = time.monotonic() - REPORT_SECONDS + LOAD_SECONDS  # the first client does not wait for a report
         while not receiving.done() and node.fatal is None:
             if self._must_reload:
@@ -111,12 +111,11 @@ class _GatewayProcess:
         services, listener = node.services, node.listener
         assert services is not None
         assert listener is not None
-        (then, before), self._measured = self._measured, (now, _runnable_seconds())
+        (then, before), self._measured = self._measured, (now, runnable_seconds())
         if now > then:
             share = min((self._measured[1] - before) / (now - then), 1.0)
             self._busy += (share - self._busy) * -math.expm1((then - now) / SMOOTHING_SECONDS)
-        clients = len(listener.connections) + len(listener.pending_connections)
-        clients += node.http.connection_count if node.http is not None else 0
+        clients = client_count(node)
         # The lock manager is in use as long as any node of the region writes.
         uses, self._uses = self._uses, (listener.admitted_count, services.region_locks.messages_count)
         if (
@@ -157,11 +156,3 @@ class _GatewayProcess:
         except OSError as error:
             logger.info("a client left before it could be served: %s", error)
             client.close()
-
-
-def _runnable_seconds() -> float:
-    """Return the time for which this thread has run or waited for a core, which a host with too few cores needs."""
-    waited_ns = 0
-    with contextlib.suppress(OSError):  # the kernel may be built without scheduler statistics
-        waited_ns = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
-    return time.thread_time() + waited_ns / 1e9

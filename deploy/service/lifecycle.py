@@ -87,6 +87,8 @@ class Lifecycle:
     async def _set_retention(self, identifier: str) -> None:
         """Tell a running process its new retention. A sleeping cluster gets it from its record when it wakes."""
         cluster = self._store.get(identifier)
+        if cluster is not None and cluster.membership is not None and not cluster.membership.is_member:
+            return
         if cluster is not None and self._supervisor.is_awake(identifier):
             order = RetentionOrder(round(cluster.journal_retention_hours * 3600e6))
             async with self._supervisor.awake(identifier):

@@ -14,7 +14,7 @@ from prometheus_client import generate_latest
 from prometheus_client.core import Metric
 
 from deploy.service.channel import COUNTERS, GAUGES
-from deploy.service.clusters import SYSTEM, Cluster, ClusterStore
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of
 from deploy.service.operations import Caller
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
@@ -51,15 +51,19 @@ class ServiceMetrics:
                 if self._is_visible(cluster, caller):
                     is_awake = self._supervisor.is_awake(identifier)
                     values = self._supervisor.activity.values(identifier, is_awake=is_awake)
+                    origin = {"cluster": cluster_of(identifier)}
+                    if cluster.membership is not None and cluster.membership.role == "gateway":
+                        origin["gateway"] = cluster.membership.own.name
                     for (name, labels), value in (values | {(_AWAKE, ()): int(is_awake)}).items():
-                        scrape.add(name, dict(labels, cluster=identifier), value)
+                        scrape.add(name, dict(labels, **origin), value)
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
             return web.Response(body=await asyncio.to_thread(generate_latest, scrape), content_type="text/plain")
 
     def _is_visible(self, cluster: Cluster, caller: Caller) -> bool:
-        if cluster.identifier == SYSTEM or (cluster.membership is not None and cluster.membership.role == "witness"):
+        if cluster.identifier == SYSTEM or (cluster.membership and cluster.membership.role in ("witness", "storage")):
             return False
-        return caller.may("GetCluster", self._settings.cluster_arn(cluster.account, cluster.identifier), cluster.policy)
+        arn = self._settings.cluster_arn(cluster.account, cluster_of(cluster.identifier))
+        return caller.may("GetCluster", arn, cluster.policy)
 
     def _authenticate(self, request: web.Request) -> Caller:
         if self._settings.api_uses_tls and not request.secure:

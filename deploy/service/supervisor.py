@@ -25,8 +25,22 @@ from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from deploy.service.activity import ClusterActivity
-from deploy.service.channel import Activity, Cancel, Client, Demand, PeerSocket, Reload, Sleep, Start, Status, Wake
+from deploy.service.channel import (
+    Activity,
+    Cancel,
+    Client,
+    Demand,
+    NodeLoad,
+    PeerSocket,
+    Reload,
+    Sleep,
+    Start,
+    Status,
+    Wake,
+)
 from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
@@ -49,6 +63,8 @@ HELD_MEMORY_FACTOR = 1.5
 """Held nodes are started until all processes together use this multiple of `awake_bytes_max`."""
 PEER_SECONDS_MAX = 1.0
 """How long a peer's connection waits for a process. It may arrive before the hold that starts one."""
+LATE_SECONDS = 5.0
+"""A process that has sent no heartbeat for this long is reported as not ready."""
 _FULL_RETRY_SECONDS = 0.02
 
 
@@ -59,6 +75,7 @@ class _Process(Child):
     demand: Demand = "active"
     is_held: bool = False
     is_paused: bool = False
+    load: NodeLoad | None = None
     key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
 
     @property
@@ -162,6 +179,15 @@ class Supervisor:
     def is_awake(self, identifier: str) -> bool:
         """Check whether the cluster has a process."""
         return identifier in self._clusters and self._clusters[identifier].process is not None
+
+    def loads(self) -> dict[str, NodeLoad]:
+        """Return the latest reports of the SQL nodes that have peers and are running, by identifier."""
+        late_at = time.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
+        return {
+            identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)
+            for identifier, cluster in self._clusters.items()
+            if (process := cluster.process) and process.load and process.phase != "stopping" and not process.is_paused
+        }
 
     def has_lagging_peers(self, identifier: str) -> bool:
         """Check whether a member may have lacked commits when this node's demand last ended."""
@@ -428,7 +454,7 @@ class Supervisor:
                 continue
             if isinstance(message, Status) and process.phase != "stopping":
                 process.sleep_at, process.demand = message.sleep_at, message.demand
-                process.is_paused = message.is_paused
+                process.is_paused, process.load = message.is_paused, message.load
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)
                 process.ready_at = min(process.ready_at, time.monotonic())
                 process.kill_at = time.monotonic() + SILENT_SECONDS_MAX

@@ -162,6 +162,10 @@ class ColumnStore:
         """Return the ID of the process, if there is one."""
         return [] if self._process is None else [self._process.pid]
 
+    def was_used_within(self, seconds: float) -> bool:
+        """Check whether a query has recently read or requested the columns of a table that is still kept."""
+        return any(monotonic() - table.used_at < seconds for table in self._tables.values())
+
     @property
     def table_count(self) -> int:
         """Return the number of tables whose columns have been loaded."""

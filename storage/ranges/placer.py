@@ -126,14 +126,29 @@ class Placer:
         writes = [_changed(node, is_draining=is_draining)]
         silent_seconds = min(self._silent_seconds.get(each, 0) for each in current.nodes)
         if is_draining and self._view.bounds == ALL_KEYS and silent_seconds > self._limits.replica_lost_seconds:
-            removed = [DURABLE_KEY, *(RANGE_PREFIX + each.low for each in current.ranges)]
-            writes = _difference(current, RangeMap()) + [(key, b"", int(WriteKind.DELETE)) for key in removed]
+            writes = _removal(current)
         elif is_draining and all(each.is_draining or each is node for each in current.nodes.values()):
             return (
                 f"{name} is the last storage node, so its ranges have nowhere to go; add a storage node first, or stop "
                 "all of them for replica_lost_seconds and run this command on a full node"
             )
         verdict = await self._commit(writes, self._view.snapshot, ())
+        return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
+
+    async def forget(self, name: str) -> str:
+        """Remove a storage node that will not return, if the map has it. Return the reason for a failure, or ""."""
+        current = self._map()
+        if self._view.bounds != ALL_KEYS:
+            return f"{name} may have the only copy of a range; send the request to a member that has the tables"
+        if name not in current.nodes:
+            return ""
+        nodes = [node for node in current.nodes.values() if node.name != name]
+        ranges = [
+            KeyRange(each.low, each.high, tuple([one for one in each.replicas if one.node != name]))
+            for each in current.ranges
+        ]
+        writes = _difference(current, RangeMap(ranges, nodes)) if nodes else _removal(current)
+        verdict = await self._commit(writes, self._view.snapshot, (DURABLE_KEY,))
         return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
 
     def overview(self) -> Overview:
@@ -250,6 +265,12 @@ def _difference(current: RangeMap, wanted: RangeMap) -> list[Write]:
     ]
     gone = [name for name in current.nodes if name not in wanted.nodes]
     return writes + [(NODE_PREFIX + name.encode(), b"", int(WriteKind.DELETE)) for name in gone]
+
+
+def _removal(current: RangeMap) -> list[Write]:
+    """Return the writes that delete the whole map."""
+    removed = [DURABLE_KEY, *(RANGE_PREFIX + each.low for each in current.ranges)]
+    return _difference(current, RangeMap()) + [(key, b"", int(WriteKind.DELETE)) for key in removed]
 
 
 def _log_changes(current: RangeMap, wanted: RangeMap) -> None:
