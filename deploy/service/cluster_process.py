@@ -107,7 +107,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
         await reporter.finish()
         with lock(data):
-            for log in ("raft", "events"):
+            for log in ("raft", "events") if config.node.is_member else ():
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
         # Nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user.
         if config.encryption.kms_key:
@@ -140,7 +140,7 @@ class _ClusterProcess:
         self._admitted_count = self._own_bytes = 0
         self._login_at = time.monotonic()
         self._asked: Sleep | None = None
-        self.must_stop = self._must_reload = False
+        self.must_stop = self._must_reload = self._has_started = False
         self._changed = asyncio.Event()
         self._receiving = asyncio.create_task(self._receive())
         self._receiving.add_done_callback(lambda _: self._stop())
@@ -159,6 +159,7 @@ class _ClusterProcess:
         node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
         self._login_at = time.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
+        self._has_started = True
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         loop.add_signal_handler(signal.SIGHUP, node.reload)
         sent: Status | None = None
@@ -308,6 +309,8 @@ class _ClusterProcess:
             message, client = await self._channel.receive()
             match message:
                 case None:
+                    if not (self._has_started or self._node.config.node.is_member):
+                        os._exit(0)  # it would wait a minute for members that may be gone, and has nothing to save
                     return
                 case PeerSocket() if client is not None:
                     self._network.adopt(client)

@@ -26,7 +26,7 @@ class PoolUser(SqlUser):
         key = uuid.uuid4()
 
         def work(connection: Connection) -> None:
-            query = "SELECT count(DISTINCT md5(name)) FROM item WHERE id BETWEEN 1 AND 1000"
+            query = "SELECT count(DISTINCT md5(repeat(name, 1000))) FROM item WHERE id BETWEEN 1 AND 1000"
             assert connection.execute(query).fetchone() == (1000,)
             assert self.last is None or connection.execute("SELECT 1 FROM sale WHERE id = %s", [self.last]).fetchone()
             connection.execute("INSERT INTO sale VALUES (%s, pg_backend_pid())", [key])

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+import urllib3
 import pytest
 from psycopg.conninfo import make_conninfo
 
@@ -29,6 +30,7 @@ SETTINGS = {
     "grow_seconds": 2,
     "shrink_seconds": 5,
     "gateways_max": 2,
+    "cluster_settings.slice_ms_max": 1000,  # on a slow machine, forked workers would take the load
     "storage_node_bytes": 2 << 20,
     "cluster_settings.range_bytes_max": 1 << 20,
 }
@@ -71,7 +73,8 @@ class Shop:
     @contextlib.contextmanager
     def load(self, user_count: int, pause_seconds: float = 0.0) -> Iterator[None]:
         """Run Locust, and check that nothing has failed or was retried, and that every commit is there."""
-        addresses, host = self.fleet.services[0].addresses, self.cluster["endpoint"]
+        number = min(self.fleet.hosts_of(self.cluster["identifier"]))  # a relay could be the bottleneck
+        addresses, host = self.fleet.services[number].addresses, self.cluster["endpoint"]
         token = self.fleet.client().generate_db_connect_admin_auth_token(host)
         target = make_conninfo(
             "user=admin dbname=postgres", host=host, hostaddr=addresses.pg_address, port=addresses.pg_port
@@ -89,8 +92,9 @@ class Shop:
                 yield
             finally:
                 locust.terminate()
-        print(summary := log.read_text())
-        assert (locust.returncode, "RETRY" in summary, "Traceback" in summary) == (0, False, False)
+        summary = log.read_text()
+        print(*[line for line in summary.splitlines() if line.startswith("SQL")][:1])
+        assert (locust.returncode, "RETRY" in summary, "Traceback" in summary) == (0, False, False), summary
         assert set() < set(keys.read_text().split()) <= {key for (key,) in self.run("SELECT id::text FROM sale")}
 
     def check_shrunk(self) -> None:
@@ -139,21 +143,32 @@ def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:
         with shop.load(24):
             shop.wait("a gateway", lambda: shop.extras("gateway"))
             session = shop.gateway_session()
-        fleet.kill(3, 4)
-        session.close()
-        fleet.kill(0, 1, 2)
-        fleet.start(*range(5))
-        shop.wait("no gateway after a crash", lambda: len(shop.extras()) == 3)
 
         def is_replaced(old: Node) -> bool:
-            return old not in shop.extras() and len(shop.extras("storage")) == len(shop.extras()) == 3
+            return old.number not in [node.number for node in shop.extras()] and len(shop.extras("storage")) == 3
 
+        with session:
+            shop.wait("one gateway waits", lambda: not shop.extras("gateway") and len(shop.extras()) == 4)
+            [gateway] = shop.extras("gateway", "leaving")
+            drained = next(node for node in shop.extras() if node.slot.region == EAST and node.host != gateway.host)
+            ask(fleet.data(0), DRAIN, (drained.host, True))
+            query = "SELECT count(repeat) FROM bulk"
+            shop.wait("moved off a draining host", lambda: session.execute(query) and is_replaced(drained))
+            assert session.execute(query).fetchone() == (2600,)
+            fleet.settle()
+            ask(fleet.data(0), DRAIN, (drained.host, False))
+            silent, grown = (shop.host_of(drained), 4), shop.extras()  # both journals keep their quorum
+            fleet.kill(*silent)
+            shop.wait("paused", lambda: "paused" in str(fleet.status().problems))
         fleet.sleep()
-        drained = next(node for node in shop.extras() if node.slot.region == EAST)
-        ask(fleet.data(0), DRAIN, (drained.host, True))
-        shop.wait("moved off a draining host", lambda: is_replaced(drained))
-        fleet.settle()
-        ask(fleet.data(0), DRAIN, (drained.host, False))
+        for _ in range(10):
+            assert shop.run(query) == [(2600,)]
+            time.sleep(1)
+        assert shop.extras() == grown
+        fleet.sleep()
+        fleet.start(*silent)
+        shop.wait("no gateway after the pause", lambda: len(shop.extras()) == 3)
+        fleet.sleep()
         lost = next(node for node in shop.extras() if node.slot.region == EAST)
         fleet.destroy(shop.host_of(lost))
         shop.wait("replaced after a loss", lambda: is_replaced(lost))
@@ -161,3 +176,20 @@ def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:
         assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
         shop.run("DROP TABLE bulk")
         shop.check_shrunk()
+
+
+def test_a_single_region_cluster_is_deleted_with_its_gateways(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST, **SETTINGS, profile="postgres") as fleet:
+        shop = Shop(fleet, fleet.client().create_cluster(deletionProtectionEnabled=False))
+        identifier = shop.cluster["identifier"]
+        with shop.load(48):
+            shop.wait("a gateway commits", shop.used_gateway_count)
+            gateway, session = shop.extras("gateway")[0], shop.gateway_session()
+            service = fleet.services[shop.host_of(gateway)]
+            headers = urllib3.make_headers(basic_auth=f"{service.key.id}:{service.key.secret}")
+            with urllib3.PoolManager() as http:
+                metrics = http.request("GET", f"{service.addresses.api_url}/metrics", headers=headers).data.decode()
+            assert f'boreal_cluster_awake{{cluster="{identifier}",gateway="{gateway.name}"}} 1' in metrics
+        with contextlib.closing(session):
+            fleet.client().delete_cluster(identifier=identifier)
+            shop.wait("erased", lambda: not list(tmp_path.glob(f"*/service/clusters/{identifier}*")))
