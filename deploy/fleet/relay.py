@@ -141,7 +141,7 @@ class Relay:
     def _is_preferred(self, node: Node, nodes: list[Node]) -> bool:
         """Check whether a node is on this host, which saves the relaying, and there is no load to spread."""
         load = self._loads.of(node)
-        is_busy = load.busy > BUSY_SHARES[1] and load.client_count > 1
+        is_busy = load.busy > BUSY_SHARES[1] and load.active_count > 1
         is_spread = is_busy or any(each.slot.role == "gateway" for each in nodes)
         return node.host == self._links.name and not is_spread
 

@@ -73,13 +73,13 @@ class Scaler:
         serving = self._nodes("full", ("member",)) + self._nodes("gateway", ("member",))
         loads = [load for load in map(fleet.load_of, serving) if load.is_ready]
         busy = fmean([load.busy for load in loads] or [0.0])
-        clients = sum(load.client_count for load in loads)
+        clients = sum(load.active_count for load in loads)
         count_max = settings.gateways_max if settings.storage_nodes_max else 0
         # Analytic queries would be many times slower at a gateway, which has no columns.
         may_grow = count_max > 0 and not any(load.uses_columns for load in loads)
-        # Members are also busy with the commits of other regions, and one session cannot use two nodes.
+        # A node without active clients can look busy too: with the commits of others, or on an overloaded host.
         is_busy = may_grow and busy > BUSY_SHARES[1] and clients > len(loads)
-        is_calm = busy < BUSY_SHARES[0] or not clients
+        is_calm = busy < BUSY_SHARES[0] or clients <= len(self._nodes("full"))
         must_grow = self._has_lasted(("busy", *gateways), settings.grow_seconds, holds=is_busy)
         may_shrink = self._has_lasted(("calm", *gateways), settings.shrink_seconds, holds=is_calm)
         is_read = must_grow or bool(self._nodes("gateway"))

@@ -95,6 +95,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     Attributes:
         busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
         is_ready: It can commit, and read all tables.
+        active_count: Its clients, without the sessions that have been idle since the last report.
         size_bytes: The approximate size of all tables and indexes.
         uses_columns: It has recently run an analytic query on columns.
         storage: The storage nodes in the range map, by name.
@@ -103,6 +104,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     busy: float = 0.0
     client_count: int = 0
     is_ready: bool = False
+    active_count: int = 0
     size_bytes: int = 0
     uses_columns: bool = False
     storage: dict[str, StorageState] = {}

@@ -92,6 +92,8 @@ class Maintenance:
                     continue
                 if not self._data(cluster).exists() or (kind == "backup" and not self.is_in_charge(cluster)):
                     continue
+                if cluster.membership is not None and not cluster.membership.is_member:
+                    continue
                 file = self._store.directory(identifier) / FOLDER_NAME / f"{kind}.json"
                 last = outcome = _read(file)
                 try:

@@ -20,17 +20,22 @@ class LoadMeter:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._batches: dict[int, int] = {}  # by the id() of each connection
         self._measured = time.monotonic(), runnable_seconds()
 
     def measure(self) -> NodeLoad | None:
         """Return the load since the last call, or None if the node has no peers or runs no SQL."""
         node, journal, services = self._node, self._node.journal, self._node.services
-        if services is None or not node.config.node.members:
+        if services is None or node.listener is None or not node.config.node.members:
             return None
         (then, before), (now, after) = self._measured, (time.monotonic(), runnable_seconds())
         self._measured = now, after
         # The first interval is too short to mean anything.
         load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), client_count(node), node.is_ready)
+        connections, earlier = node.listener.connections, self._batches
+        self._batches = {id(each): each.batches for each in connections}
+        idle_count = sum(each.idle and earlier.get(id(each)) == each.batches for each in connections)
+        load.active_count = load.client_count - idle_count
         if isinstance(journal, GatewayClient):
             load.is_ready &= not journal.remote.router.unreadable_count
         elif journal.placer is not None:

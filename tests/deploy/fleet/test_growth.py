@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
-import urllib3
 import pytest
+import urllib3
 from psycopg.conninfo import make_conninfo
 
 from deploy.fleet.commands import DRAIN, ask

@@ -34,7 +34,7 @@ class Region:
     def load_of(self, node: Node) -> NodeLoad:
         busy = min(self.cores / (1 + sum(each.state == "member" for each in self.nodes("gateway"))), 1)
         clients = self.staying_count if node.state == "leaving" else self.client_count
-        return NodeLoad(busy, clients, node.host not in self.silent, uses_columns=self.uses_columns)
+        return NodeLoad(busy, clients, node.host not in self.silent, clients, uses_columns=self.uses_columns)
 
     def run(self, seconds: int = 100, **changes: object) -> tuple[int, int]:
         """Return the numbers of (gateways, storage nodes) after this time."""
@@ -69,6 +69,8 @@ def test_gateways_follow_the_load_and_wait_for_their_sessions() -> None:
     region.run(cores=100)
     assert region.placement == grown
     assert region.run(cores=0, staying_count=0) == (0, 0)
+    assert region.run(cores=100) == (4, 2)
+    assert region.run(client_count=0) == (0, 0)  # only the hosts are overloaded
 
 
 def test_storage_nodes_follow_the_size() -> None:
