@@ -64,6 +64,7 @@ PARTS = {
     "gateways-frontend": Part(("tests/frontend",), variable="SCALE_OUT"),
     "portable": Part(("tests/compat",), variable="PORTABLE"),
     "hosts-deploy": Part(_files("hosts", "deploy"), 0),
+    "hosts-fleet": Part(_files("hosts", "fleet"), 0),
     "hosts": Part(("tests/hosts",), 0),
 }
 

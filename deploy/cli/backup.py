@@ -69,7 +69,7 @@ def open_backup(address: str, recipients: tuple[str, ...] = (), key: Path | None
 
 
 @contextmanager
-def _progress() -> Iterator[Callable[[str, int, int], None]]:
+def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
     """Yield a progress callback that draws progress bars if standard error is a terminal."""
     from rich.console import Console
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
@@ -308,7 +308,7 @@ def verify_backup(address: str, key: Path | None) -> None:
     """
     from deploy.backup.prune import verify
 
-    with _progress() as progress:
+    with progress_bars() as progress:
         listing = verify(open_backup(address, key=key).with_kms_keys(), progress)
     click.echo(f"verified: {len(listing.segments)} journal segments, {len(listing.bases)} base snapshots")
     _show_encryption(listing)
@@ -389,7 +389,7 @@ def restore(
     restore_point = parse_restore_point(at) if at else RestorePoint()
     config = configuration.load(config_file, os.environ, {"data_directory": data_directory, "kms_key": kms_key})
     os.umask(0o077)
-    with _progress() as progress:
+    with progress_bars() as progress:
         names = {name.strip() for name in storage_nodes.split(",")} - {""}
         target = open_backup(address, key=key).with_kms_keys()
         restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)

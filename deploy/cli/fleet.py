@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 import msgspec
@@ -15,6 +15,7 @@ from deploy.config import load_settings
 from deploy.data_directory import lock
 
 if TYPE_CHECKING:
+    from deploy.fleet.commands import FleetStatus
     from deploy.service.settings import ServiceSettings
 
 _data = directory_option("--data", default="./boreal-service", help="Directory of any running host of the fleet.")
@@ -70,7 +71,6 @@ def status(cluster: str | None, data: Path, as_json: bool) -> None:
     Exit status: 0 if there is no problem, so that any one host may be stopped; otherwise 1.
     """
     from deploy.fleet.commands import STATUS, ask
-    from deploy.text_tables import show, table
 
     with errors_as_json(as_json, {}):
         found = ask(data, STATUS, True)
@@ -80,6 +80,13 @@ def status(cluster: str | None, data: Path, as_json: bool) -> None:
             ]
             if not found.placements:
                 raise CommandError(f"cluster {cluster} has no nodes", "Name the ID of an ACTIVE cluster, or `system`.")
+    exit_with_status(found, cluster, as_json)
+
+
+def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> NoReturn:
+    """Print a fleet's status, and exit with status 1 if it has a problem."""
+    from deploy.text_tables import show, table
+
     if as_json:
         click.echo(msgspec.json.encode(found))
     else:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,10 +14,12 @@ import msgspec
 
 from deploy.cli.backup import key_option, restore_point_option
 from deploy.cli.errors import CommandError
+from deploy.cli.fleet import exit_with_status
 from deploy.cli.options import file_option, option
 from journal.system import require_linux
 
 if TYPE_CHECKING:
+    from deploy.hosts.fleet_rollout import FleetRollout
     from deploy.hosts.nodes import Nodes
     from deploy.hosts.plan import Plan
     from deploy.hosts.rollout import Rollout
@@ -33,18 +35,47 @@ _yes = click.option("--yes", is_flag=True, help="Apply changes without asking fo
 
 @click.group()
 def hosts() -> None:
-    """Deploy and operate a cluster on your own hosts over SSH.
+    """Deploy and operate a fleet or a single cluster on your own hosts over SSH.
 
-    The hosts are described in one inventory file (see docs/guides/deploy.md).
+    The hosts are described in one inventory file (see docs/guides/fleet.md and docs/guides/deploy.md).
     """
     require_linux("`boreal hosts`")
 
 
+def _fleet(file: Path, package: Path | None = None) -> FleetRollout | None:
+    """Connect to a fleet's hosts until the command ends. Return None for the inventory of a single cluster."""
+    from deploy.hosts.fleet_inventory import read_fleet
+    from deploy.hosts.fleet_rollout import FleetRollout
+    from deploy.hosts.inventory import state_directory
+
+    if (inventory := read_fleet(file)) is None:
+        return None
+    keep = click.get_current_context().with_resource
+    sockets = Path(keep(tempfile.TemporaryDirectory(prefix="boreal-ssh-")))
+    archive = _archive(file, inventory.kms_packages, package)
+    return keep(closing(FleetRollout(inventory, sockets, state_directory(file), archive, click.echo)))
+
+
+def _plan_fleet(fleet: FleetRollout, *, upgrade: bool) -> bool:
+    """Check the hosts, print the plan, and return whether it changes anything."""
+    _require_fit(fleet, upgrade=upgrade)
+    for name, steps in (plans := fleet.plan()).items():
+        click.echo(f"{name}: {'; '.join(steps) or 'up to date'}")
+    return any(plans.values())
+
+
 @contextmanager
 def _nodes(file: Path) -> Iterator[Nodes]:
+    from deploy.hosts.fleet_inventory import read_fleet
     from deploy.hosts.inventory import read
     from deploy.hosts.nodes import Nodes
 
+    if read_fleet(file) is not None:
+        raise CommandError(
+            "this command does not apply to a fleet",
+            "`boreal hosts deploy` replaces a host, `boreal service restore-cluster` restores a backup, and "
+            "`boreal fleet recover` replaces a lost system cluster.",
+        )
     inventory = read(file)
     with tempfile.TemporaryDirectory(prefix="boreal-ssh-") as sockets:
         nodes = Nodes(inventory, Path(sockets))
@@ -54,11 +85,10 @@ def _nodes(file: Path) -> Iterator[Nodes]:
             nodes.close()
 
 
-def _archive(file: Path, nodes: Nodes, package: Path | None) -> Callable[[], Path]:
+def _archive(file: Path, further: Collection[str], package: Path | None) -> Callable[[], Path]:
     from deploy.hosts.inventory import state_directory
     from deploy.hosts.package import build
 
-    further = nodes.inventory.kms_packages
     return lambda: package or build(state_directory(file) / "packages", further)
 
 
@@ -71,10 +101,10 @@ def _rollout(file: Path, package: Path | None, *, needs_majority: bool = False) 
     with _nodes(file) as nodes:
         if needs_majority and not nodes.has_majority():
             raise NoMajority("no node has a majority, so no host can be replaced")
-        yield Rollout(nodes, state_directory(file), _archive(file, nodes, package), click.echo)
+        yield Rollout(nodes, state_directory(file), _archive(file, nodes.inventory.kms_packages, package), click.echo)
 
 
-def _check_hosts(rollout: Rollout, *, upgrade: bool = False) -> bool:
+def _check_hosts(rollout: Rollout | FleetRollout, *, upgrade: bool = False) -> bool:
     """Inspect the hosts and print the findings. Return True if none of them blocks the deployment."""
     from deploy.text_tables import show, table
 
@@ -100,6 +130,9 @@ def hosts_check(inventory: Path, package: Path | None) -> None:
 
     Exit status: 0 if the hosts can run the inventory; 1 if a reported problem must be fixed first.
     """
+    if fleet := _fleet(inventory, package):
+        _plan_fleet(fleet, upgrade=False)
+        return
     with _rollout(inventory, package) as rollout:
         is_fit = _check_hosts(rollout)
         if is_fit:
@@ -114,7 +147,7 @@ def hosts_check(inventory: Path, package: Path | None) -> None:
 def hosts_deploy(inventory: Path, package: Path | None, yes: bool) -> None:
     """Install, configure and start the nodes in the inventory.
 
-    Afterward, the command verifies that every region can read and write.
+    Afterward, the command writes a fleet's dsql.env, or verifies that every region of a cluster can read and write.
 
     Run it again after every change to the inventory. Hosts that are up to date are left alone, and running nodes are
     changed one at a time. A host keeps its installed release; use `upgrade` to change that.
@@ -150,6 +183,11 @@ def hosts_replace(inventory: Path, name: str, package: Path | None, yes: bool) -
 
 
 def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: bool, lost: str = "") -> None:
+    if not lost and (fleet := _fleet(inventory, package)):
+        if _plan_fleet(fleet, upgrade=upgrade) and not yes:
+            click.confirm("Continue?", abort=True)
+        fleet.apply()
+        return
     with _rollout(inventory, package, needs_majority=bool(lost)) as rollout:
         _require_fit(rollout, upgrade=upgrade)
         if lost and lost not in rollout.facts:
@@ -170,7 +208,7 @@ def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
         _finish(rollout, has_changed=changes)
 
 
-def _require_fit(rollout: Rollout, *, upgrade: bool) -> None:
+def _require_fit(rollout: Rollout | FleetRollout, *, upgrade: bool) -> None:
     if not _check_hosts(rollout, upgrade=upgrade):
         raise CommandError("nothing has been changed", "Fix the problems listed above, and run the command again.")
 
@@ -226,7 +264,9 @@ def _rebuild(inventory: Path, target: str, at: str, key: Path | None, package: P
 
     with _nodes(inventory) as nodes:
         secret = key.read_text("utf-8") if key else ""
-        rebuild = Rebuild(nodes, inventory, _archive(inventory, nodes, package), click.echo, secret)
+        rebuild = Rebuild(
+            nodes, inventory, _archive(inventory, nodes.inventory.kms_packages, package), click.echo, secret
+        )
         rebuild.prepare(Request(target, at))
         _require_fit(rebuild, upgrade=True)
         rebuild.run(Request(target, at), lambda: yes or click.confirm("Continue?", abort=True))
@@ -257,7 +297,9 @@ def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
 
 @hosts.command("status")
 @_inventory
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, keyed by node name.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print one JSON object: by node name, or as `boreal fleet status`."
+)
 def hosts_status(inventory: Path, as_json: bool) -> None:
     """Show the status of all nodes and describe any problems.
 
@@ -266,6 +308,8 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
     from deploy.hosts.nodes import IDLE, NO_MAJORITY, backup_state, disk_text, lacks_majority, problems
     from deploy.text_tables import show, table
 
+    if fleet := _fleet(inventory):
+        exit_with_status(fleet.status(*fleet.remotes), None, as_json)
     with _nodes(inventory) as nodes:
         statuses = nodes.statuses()
         if as_json:
@@ -298,9 +342,9 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
 @option("--lines", type=click.IntRange(1, 100_000), default=200, help="Number of most recent lines to show.")
 def hosts_logs(inventory: Path, since: str, lines: int) -> None:
     """Show the logs of all nodes, merged in time order."""
-    with _nodes(inventory) as nodes:
-        for line in nodes.logs(since, lines):
-            click.echo(line)
+    remotes = _fleet(inventory) or click.get_current_context().with_resource(_nodes(inventory))
+    for line in remotes.logs(since, lines):
+        click.echo(line)
 
 
 def _show_plans(rollout: Rollout, *, upgrade: bool) -> list[Plan]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
+from deploy.cli.backup import key_option, open_backup, progress_bars, restore_point_option
 from deploy.cli.discovery import Target
 from deploy.cli.errors import CommandError, errors_as_json
 from deploy.cli.options import directory_option, json_option, option
@@ -151,6 +152,46 @@ def create_cluster(
         source=_source(source, at),
         clientToken=client_token,
     )
+    return _wait_until_active(client, cluster)
+
+
+@service.command()
+@click.argument("target")
+@restore_point_option
+@key_option
+@click.option("--peer-region", "peers", multiple=True, metavar="NAME", help="Create a peer there; may be repeated.")
+@click.option("--witness-region", default="", metavar="NAME", help="With one --peer-region: the witness's region.")
+@_data
+def restore_cluster(
+    target: str, at: str, key: Path | None, peers: tuple[str, ...], witness_region: str, data: Path | None
+) -> None:
+    """Restore the backup in TARGET as a new cluster, print its ID, and wait until it is ACTIVE.
+
+    The backup may be of any node or cluster. Run the command on the service's host, as its user or as root. In a fleet,
+    the cluster gets the region of that host.
+    """
+    from deploy.backup.encryption import KEYS
+    from deploy.backup.planning import RestorePoint, parse_restore_point
+    from deploy.backup.restore import restore
+    from deploy.service.client import ServiceClient
+    from deploy.service.restores import Request, restoring
+    from deploy.service.settings import ServiceSettings
+
+    point = parse_restore_point(at) if at else RestorePoint()
+    client = ServiceClient.find(data := data or ServiceSettings().directory)
+    backup = open_backup(target, key=key).with_kms_keys()
+    with (
+        restoring(data, Request(client.key_id, peers, witness_region)) as (identifier, config),
+        progress_bars() as bars,
+    ):
+        if backup.items(KEYS) and not config.encryption.kms_key:
+            click.echo("warning: a KMS key protects the backup, but the service has no kms_key", err=True)
+        restore(backup, config, point, is_recent=False, progress=bars)
+    click.echo(identifier)
+    _wait_until_active(client, client.call("GetCluster", identifier=identifier))
+
+
+def _wait_until_active(client: ServiceClient, cluster: Response) -> Response:
     while cluster["status"] == "CREATING":
         time.sleep(POLL_SECONDS)
         cluster = client.call("GetCluster", identifier=cluster["identifier"])

@@ -17,7 +17,7 @@ from deploy.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatu
 from deploy.fleet.control import Control
 from deploy.fleet.identity import LINK, RELAY, host_contexts, own_host
 from deploy.fleet.links import Links, Presence, Unavailable
-from deploy.fleet.nodes import LocalNodes
+from deploy.fleet.nodes import LocalNodes, adoption
 from deploy.fleet.port import FleetPort
 from deploy.fleet.registry import MEMBERS, Registry
 from deploy.fleet.relay import Relay
@@ -25,7 +25,7 @@ from deploy.fleet.repair import Repair
 from deploy.fleet.state import Changes, Host, State
 from deploy.fleet.tasks import Tasks
 from deploy.service.api import Calls
-from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore
+from deploy.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Destinations, Supervisor
@@ -79,7 +79,8 @@ class FleetHost:
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
         self._repair = Repair(settings, control, links, tasks, store, supervisor)
-        self.calls: Calls = Registry(settings, control, links, store)
+        self._registry = Registry(settings, control, links, store)
+        self.calls: Calls = self._registry
         relay = Relay(settings, state, links, tasks, store, supervisor, contexts[1])
         self.destinations: Destinations = relay
         handlers = {LINK: links.endpoint.admit, RELAY: relay.serve}
@@ -113,6 +114,15 @@ class FleetHost:
 
         while self._host_count and not await links.wait_until(is_complete, 10 * CATCH_UP_SECONDS_MAX):
             logger.warning("waiting for the other hosts, of which %d are connected", len(links.present) - 1)
+
+    def check_adoption(self, cluster: Cluster) -> None:
+        """Raise ApiError if the fleet cannot run a restored cluster in its regions."""
+        self._registry.check_room(adoption(cluster, self._own.name)["placement", cluster.identifier].slots)
+
+    async def adopt(self, cluster: Cluster) -> None:
+        """Enter a cluster that has been restored on this host. If this raises Unavailable, the host keeps trying."""
+        self._nodes.add_unplaced(cluster.identifier)
+        await self._publish()
 
     def leave(self) -> None:
         """Tell the other hosts to send no more clients."""
@@ -199,7 +209,8 @@ class FleetHost:
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state != "up"]
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
-        degraded, moving = [], []
+        degraded, moving, outdated = [], [], []
+        releases = {host.release for host in ordered}
         for key, placement in state.placements.items():
             if key != SYSTEM and not state.clusters[key].takes_clients:
                 continue
@@ -209,7 +220,13 @@ class FleetHost:
                 degraded.append(key)
             elif any(node.state != "member" or state.hosts[node.host].is_draining for node in placement.nodes):
                 moving.append(key)
-        for keys, what in ((degraded, "fewer than three members are up"), (moving, "members have yet to move")):
+            elif len(releases) == 1 and placement.release not in ("", *releases):
+                outdated.append(key)  # the next upgrade must wait, or the cluster would skip a release
+        for keys, what in (
+            (degraded, "fewer than three members are up"),
+            (moving, "members have yet to move"),
+            (outdated, "the new release has yet to run"),
+        ):
             if keys:
                 more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
                 problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")

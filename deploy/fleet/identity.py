@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import secrets
 import ssl
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -18,7 +20,7 @@ from deploy.fleet.state import GENERATION_SHIFT, Changes, Host, Node, Placement,
 from deploy.service.clusters import SYSTEM
 from deploy.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKeys
-from journal.durable_files import replace_file
+from journal.durable_files import fsync_directory, replace_file
 
 HOST_FILE_NAME = "host.json"
 LINK, RELAY = "host", "relay"
@@ -35,7 +37,7 @@ def own_host(settings: ServiceSettings) -> Host:
         zone=settings.availability_zone or f"{settings.fleet_host}:{settings.fleet_port}",
         address=settings.fleet_host,
         port=settings.fleet_port,
-        release=VERSION,
+        release=_release(),
         nodes_max=settings.clusters_max,
         region_sets=settings.region_sets,
     )
@@ -48,6 +50,17 @@ def own_host(settings: ServiceSettings) -> Host:
         refusal.next_step = "Restore region, fleet_host and fleet_port, or join as a new host with an empty directory."
         raise refusal
     return host
+
+
+def _release() -> str:
+    """Return the name of this build: that of its package (`boreal hosts`), or the version and a hash of the sources."""
+    if (about := Path(sys.prefix, "package.json")).exists():
+        return str(msgspec.json.decode(about.read_bytes())["name"])
+    digest = hashlib.sha256()
+    for folder in ("journal", "storage", "frontend", "deploy"):
+        for file in sorted((Path(__file__).parents[2] / folder).rglob("*.py")):
+            digest.update(file.read_bytes())
+    return f"{VERSION}-{digest.hexdigest()[:8]}"
 
 
 def read_host(directory: Path) -> Host:
@@ -74,12 +87,17 @@ async def found(settings: ServiceSettings) -> None:
 
     That creates a fleet, or recovers one whose system cluster is lost. The caller must hold the directory's lock.
     """
-    if not settings.fleet_key_file.exists():
-        replace_file(settings.fleet_key_file, secrets.token_hex(32).encode() + b"\n")
+    # A new key gets its name last, so that an interrupted creation can be repeated.
+    is_new, pending = not settings.fleet_key_file.exists(), settings.fleet_key_file.with_suffix(".pending")
+    if is_new and not pending.exists():
+        if (settings.directory / HOST_FILE_NAME).exists():
+            raise ConfigError(f"this host already belongs to a fleet: copy {settings.fleet_key_file} from another one")
+        replace_file(pending, secrets.token_hex(32).encode() + b"\n")
+    fleet_key = bytes.fromhex(pending.read_text()) if is_new else settings.read_fleet_key()
     if not (keys := AccessKeys(settings.access_keys_file)).all():
         keys.create("admin")
     host, slot = own_host(settings), Slot("", "full", SYSTEM)
-    with contextlib.closing(State(settings.directory, settings.read_fleet_key())) as state:
+    with contextlib.closing(State(settings.directory, fleet_key)) as state:
         generation = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1)
         system = Placement(f"{SYSTEM}{generation}", (slot,) * 3, (Node(1, host.name, slot, is_founder=True),), 1)
         changes: Changes = {("host", host.name): host, ("placement", SYSTEM): system}
@@ -87,3 +105,6 @@ async def found(settings: ServiceSettings) -> None:
         version = generation << GENERATION_SHIFT
         kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1)]
         await state.apply(kept + state.encode(version, changes))
+    if is_new:
+        pending.rename(settings.fleet_key_file)
+        fsync_directory(settings.directory)

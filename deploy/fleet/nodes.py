@@ -19,7 +19,7 @@ from deploy.fleet.placement import with_node
 from deploy.fleet.registry import MEMBERS
 from deploy.fleet.state import Changes, Host, Node, Placement, Row, Slot
 from deploy.fleet.tasks import EXPECTED, Tasks
-from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership, new_identifier
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
@@ -35,6 +35,23 @@ def member_setting(placement: Placement, node: Node, host: Host) -> MemberSettin
     """Return a node's name and address. The first node has the default name, so a single node can become it."""
     address = f"{placement.journal}-{node.number}@{host.address}"
     return MemberSetting(f"node-{node.number}", address, host.port, node.slot.role == "witness")
+
+
+def adoption(record: Cluster, host: str) -> Changes:
+    """Return the records that make a host's single node the founder of a replicated cluster."""
+    key = record.identifier
+    regions = {key: record.region} | {new_identifier(): region for region in record.peer_regions}
+    slots = [Slot(region, "full", name) for name, region in regions.items()]
+    if record.witness_region:
+        slots.append(Slot(record.witness_region, "witness", key))
+    placement = Placement(key, tuple(slots * MEMBERS if len(slots) == 1 else slots))
+    changes: Changes = {("placement", key): with_node(placement, host, slots[0], is_founder=True)}
+    for name, region in regions.items():
+        peers = tuple(sorted(regions.keys() - {name}))
+        changes["cluster", name] = replace(
+            record, identifier=name, region=region, placement=key, peers=peers, peer_regions=()
+        )
+    return changes
 
 
 class LocalNodes:
@@ -78,8 +95,12 @@ class LocalNodes:
                 return identifier
         return None
 
+    def add_unplaced(self, identifier: str) -> None:
+        """Include a new local cluster in `contributions`."""
+        self._identifiers.setdefault("", set()).add(identifier)
+
     def contributions(self) -> Changes:
-        """Return what only this host knows: changed access keys, and the clusters that it had before it joined."""
+        """Return what only this host knows: changed access keys, and clusters from before it joined or from backups."""
         state, region = self._state, self._settings.region
         changes: Changes = {
             ("key", key.id): key
@@ -89,11 +110,9 @@ class LocalNodes:
         unplaced = self._identifiers.get("", set()).difference(state.clusters).difference(state.deleted)
         records = [each for each in map(self._store.get, unplaced) if each and each.status in ("ACTIVE", "FAILED")]
         for record in records[:ADOPTIONS_MAX]:
-            key, slot = record.identifier, Slot(region, "full", record.identifier)
-            changes["cluster", key] = replace(record, region=region, placement=key)
-            changes["placement", key] = with_node(
-                Placement(key, (slot,) * MEMBERS), self._links.name, slot, is_founder=True
-            )
+            # Only a restored cluster has a region already. Like a copy, it takes no clients until it is replicated.
+            status = "CREATING" if record.region else record.status
+            changes |= adoption(replace(record, region=region, status=status), self._links.name)
         return changes
 
     def _announce_demand(self) -> None:

@@ -95,6 +95,21 @@ class Registry:
             changes = self._place([cluster], [Slot(cluster.region, "full", cluster.identifier)] * MEMBERS)
         await self._control.commit(changes)
 
+    def check_room(self, slots: tuple[Slot, ...]) -> None:
+        """Raise ApiError unless a new journal could have these members now."""
+        if len(slots) < MEMBERS:
+            raise invalid("a multi-region cluster needs two peer regions, or one and a witness region")
+        if len(set(slots)) > 1:
+            self._check_regions([slot.region for slot in slots])
+        self._choose(Placement("", slots), Capacity.of(self._state, self._links))
+
+    def _choose(self, placement: Placement, capacity: Capacity) -> list[str]:
+        hosts = choose(placement, capacity)
+        if len({(host.region, host.zone) for host in hosts}) < MEMBERS:
+            slot = placement.slots[min(len(hosts), MEMBERS - 1)]
+            raise self._shortage(slot.region, placement.slots.count(slot))
+        return [host.name for host in hosts]
+
     def _peer(self, cluster: Cluster) -> Changes:
         """Place a multi-region cluster if all its clusters now name each other."""
         group = sorted([cluster, *filter(None, map(self.get, cluster.peers))], key=lambda each: each.created_at)
@@ -138,10 +153,7 @@ class Registry:
     def _place(self, group: list[Cluster], slots: list[Slot]) -> Changes:
         first, capacity = group[0], Capacity.of(self._state, self._links)
         placement = Placement(first.identifier, tuple(slots), release=self._state.hosts[self._links.name].release)
-        hosts = choose(placement, capacity)
-        if len({(host.region, host.zone) for host in hosts}) < MEMBERS:
-            raise self._shortage(slots[min(len(hosts), MEMBERS - 1)].region, 1 if first.peers else MEMBERS)
-        founders = [host.name for host in hosts]
+        founders = self._choose(placement, capacity)
         if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
             source = self._state.clusters[first.source.identifier]
             founders = [

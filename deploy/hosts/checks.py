@@ -1,18 +1,21 @@
 """Preflight checks: the requirements that a host must meet before installation, and warnings for the operator.
 
-`deploy.hosts.probe` gathers the facts. This module only evaluates them and contacts no host.
+`deploy.hosts.probe` gathers the facts. Only `fetch_facts` contacts a host.
 """
 
 from __future__ import annotations
 
+import time
 import tomllib
+from collections.abc import Sequence
 from typing import Literal
 
 import msgspec
 
 from deploy.config import KINDS, Config, NodeKind, NodeSettings
 from deploy.hosts.inventory import CONFIGURATION
-from deploy.hosts.package import Package
+from deploy.hosts.package import CURRENT, RELEASES, Package
+from deploy.hosts.remote import Remote
 from deploy.keys.directory import ENABLE_HINT
 
 MEMORY_BYTES_MIN = 1 << 30
@@ -78,6 +81,17 @@ class Finding(msgspec.Struct, frozen=True):
     stops: bool = True
 
 
+def fetch_facts(
+    remote: Remote, units: Sequence[str], directory: str, files: Sequence[str], listens: Sequence[tuple[str, int]]
+) -> tuple[Facts, float]:
+    """Return a host's facts, and by how many seconds its clock is ahead. Raise RemoteError."""
+    order = {"units": units, "data_directory": directory, "files": files, "listens": listens}
+    began = time.time()
+    facts = msgspec.json.decode(remote.probe(order | {"current": CURRENT, "releases": RELEASES}), type=Facts)
+    # The host read its clock at some point between `began` and now.
+    return facts, min(0.0, facts.time - began) or max(0.0, facts.time - time.time())
+
+
 def kind_in(configuration: str) -> NodeKind | None:
     """Return the kind of node that a configuration file of any release describes, or None if the text is empty."""
     settings = tomllib.loads(configuration)
@@ -111,15 +125,21 @@ def check_host(config: Config, facts: Facts, package: Package | None, clock_ahea
         package: Package to install, or None if nothing is installed.
         clock_ahead_seconds: How far the host's clock is ahead of the operator's.
     """
-    found = [*(_programs(facts, package) if package else ()), *_names(config.node, facts), *_encryption(config, facts)]
-    found += [Finding(f"cannot listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
-    if facts.disk_free_bytes < DISK_BYTES_MIN:
-        text = f"only {facts.disk_free_bytes >> 20} MB are free in {config.node.data_directory}"
-        found.append(Finding(text, stops=not facts.has_data))  # a node may need new settings to free space
+    found = [*_names(config.node, facts), *_encryption(config, facts)]
     if facts.memory_bytes < MEMORY_BYTES_MIN and config.node.roles != ("journal",):
         found.append(
             Finding(f"only {facts.memory_bytes >> 20} MB of memory, which is low for a {config.node.kind}", stops=False)
         )
+    return found + check_machine(facts, package, clock_ahead_seconds, config.node.data_directory)
+
+
+def check_machine(facts: Facts, package: Package | None, clock_ahead_seconds: float, directory: str) -> list[Finding]:
+    """Return the findings about a host's software, ports, clock and the disk of `directory`."""
+    found = _programs(facts, package) if package else []
+    found += [Finding(f"cannot listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
+    if facts.disk_free_bytes < DISK_BYTES_MIN:
+        text = f"only {facts.disk_free_bytes >> 20} MB are free in {directory}"
+        found.append(Finding(text, stops=not facts.has_data))  # a node may need new settings to free space
     if facts.synchronization_ms > SYNCHRONIZATION_MS_MAX:
         found.append(
             Finding(

@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from deploy.hosts.inventory import DATA_DIRECTORY, Inventory
-from deploy.hosts.remote import Remote, RemoteError
+from deploy.hosts.remote import Remote, RemoteError, Remotes
 from deploy.monitoring.diagnostics import DAY_SECONDS, duration_text
 from deploy.monitoring.status import NodeStatus
 from journal.runtime.report import ClusterStatus
 from storage.ranges.reports import Overview
-
-Answer = TypeVar("Answer")
 
 IDLE = "idle: starts with its first client"
 """Status text of a gateway that has stopped because it was idle."""
@@ -45,7 +41,7 @@ class NoMajority(RemoteError):
     next_step = f"Run `boreal hosts status INVENTORY` for details. {NO_MAJORITY}"
 
 
-class Nodes:
+class Nodes(Remotes):
     """All nodes of an inventory, reached over SSH.
 
     Args:
@@ -56,8 +52,10 @@ class Nodes:
         configurations, remotes: Each node's configuration and SSH connection, by node name.
     """
 
+    units = ("boreal", "boreal-backup", "boreal-backup-expire")
+
     def __init__(self, inventory: Inventory, sockets: Path) -> None:
-        self.remotes = {name: Remote(name, host.ssh or host.address, sockets) for name, host in inventory.hosts.items()}
+        super().__init__({name: host.ssh or host.address for name, host in inventory.hosts.items()}, sockets)
         self.use(inventory)
 
     def use(self, inventory: Inventory, absent: Collection[str] = ()) -> None:
@@ -83,20 +81,6 @@ class Nodes:
     def serving(self) -> list[str]:
         """Return the names of the nodes that serve SQL."""
         return [name for name, config in self.configurations.items() if config.node.runs_sql]
-
-    def each(self, work: Callable[[Remote], Answer], names: Iterable[str] | None = None) -> dict[str, Answer]:
-        """Run `work` concurrently on all hosts, or on the named ones, and return the results by name.
-
-        The first error is raised after all hosts have finished.
-        """
-        chosen = [self.remotes[name] for name in (self.remotes if names is None else names)]
-        with ThreadPoolExecutor(max(1, len(chosen))) as pool:
-            futures = {remote.name: pool.submit(work, remote) for remote in chosen}
-        return {name: future.result() for name, future in futures.items()}
-
-    def close(self) -> None:
-        """Close the SSH connections."""
-        self.each(Remote.close)
 
     def url(self, name: str) -> str:
         """Return the URL of a node's HTTP listener, as seen from its own host."""
@@ -191,24 +175,6 @@ class Nodes:
                     raise
             remote.run("systemctl start boreal")  # the gateway reached its idle timeout and stopped just now
         return remote.run(_SQL, statement.encode()).strip()
-
-    def logs(self, since: str, lines: int) -> list[str]:
-        """Return the most recent lines of all nodes' logs, merged in time order."""
-        command = (
-            "journalctl --unit=boreal --unit=boreal-backup --unit=boreal-backup-expire --no-pager --quiet "
-            f"--output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
-        )
-
-        def ask(remote: Remote) -> list[str]:
-            try:
-                return [
-                    f"{line.partition(' ')[0]} {remote.name} {line.partition(' ')[2].partition(' ')[2]}"
-                    for line in remote.run(command).splitlines()
-                ]
-            except RemoteError as error:
-                return [f"~ {error}"]
-
-        return sorted(line for found in self.each(ask).values() for line in found)[-lines:]
 
 
 def _failure_text(answer: str) -> str:

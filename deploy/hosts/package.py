@@ -192,6 +192,21 @@ def describe(archive: Path) -> Package:
     raise PackageError(f"{archive} is not a package built by `boreal hosts package`")
 
 
+def unpack_script(name: str) -> str:
+    """Return a script that unpacks a package from standard input on a host, and checks that its command runs."""
+    partial = f"{RELEASES}/.partial"
+    return (
+        f"rm -rf {partial}; mkdir -p {partial}; tar -xz -C {partial}\n"
+        f"{partial}/{name}/bin/boreal --version > /dev/null\n"
+        f"mv -T {partial}/{name} {RELEASES}/{name}; rmdir {partial}"
+    )
+
+
+def prune_script(*kept: str) -> str:
+    """Return a script that deletes all other releases from a host."""
+    return f'cd {RELEASES}; for each in *; do case "$each" in {"|".join(kept)}) ;; *) rm -rf "$each" ;; esac; done'
+
+
 def _requirements(further: Collection[str] = ()) -> list[str]:
     """List the dependencies of Boreal and its `backup` extra, pinned to the locally installed versions.
 

@@ -39,7 +39,7 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
     data = existing = order["data_directory"]
     while not os.path.isdir(existing):
         existing = os.path.dirname(existing)
-    units = _output("systemctl", "is-active", "boreal.service", "boreal.socket").split()
+    units = _output("systemctl", "is-active", *order["units"]).split()
     is_active = bool({"active", "activating", "reloading"}.intersection(units))
     return {
         "python": platform.python_version(),
@@ -57,7 +57,7 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
         "clock_is_synchronized": _output("timedatectl", "show", "--property=NTPSynchronized", "--value") == "yes",
         "is_active": is_active,
         "backup_is_active": _output("systemctl", "is-active", "boreal-backup.service") == "active",
-        "has_data": any(os.path.exists(os.path.join(data, name)) for name in ("journal", "ranges")),
+        "has_data": any(os.path.exists(os.path.join(data, name)) for name in ("journal", "ranges", "clusters")),
         "encryption": _encryption(data, existing),
         "data_bytes": int((_output("du", "-sB1", data) or "0").split()[0]),
         "table_bytes": _size_bytes(os.path.join(data, "view")),

@@ -12,11 +12,14 @@ import shlex
 import shutil
 import subprocess
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, TypeVar
 
 from journal.errors import BorealError
+
+Answer = TypeVar("Answer")
 
 COMMAND_SECONDS_MAX = 600.0
 CONNECT_SECONDS_MAX = 10
@@ -30,6 +33,13 @@ class RemoteError(BorealError):
 
     sqlstate = "F0000"
     next_step = "Check that `ssh HOST sudo true` works without a password, and read `boreal hosts logs INVENTORY`."
+
+
+class RolloutError(BorealError):
+    """The rollout stopped before all hosts matched the inventory. The message gives the reason."""
+
+    sqlstate = "F0000"
+    next_step = "Check `boreal hosts status INVENTORY`, fix the cause, and run the command again."
 
 
 class Remote:
@@ -111,3 +121,44 @@ class Remote:
         """Close the persistent SSH connection."""
         if shutil.which("ssh"):
             subprocess.run([*self._ssh, "-O", "exit", self._destination], capture_output=True, check=False)
+
+
+class Remotes:
+    """SSH access to several hosts, given their destinations by name. A subclass names their systemd `units`."""
+
+    units: tuple[str, ...]
+
+    def __init__(self, destinations: Mapping[str, str], sockets: Path) -> None:
+        self.remotes = {name: Remote(name, destination, sockets) for name, destination in destinations.items()}
+
+    def each(self, work: Callable[[Remote], Answer], names: Iterable[str] | None = None) -> dict[str, Answer]:
+        """Run `work` concurrently on all hosts, or on the named ones, and return the results by name.
+
+        The first error is raised after all hosts have finished.
+        """
+        chosen = [self.remotes[name] for name in (self.remotes if names is None else names)]
+        with ThreadPoolExecutor(max(1, len(chosen))) as pool:
+            futures = {remote.name: pool.submit(work, remote) for remote in chosen}
+        return {name: future.result() for name, future in futures.items()}
+
+    def close(self) -> None:
+        """Close the SSH connections."""
+        self.each(Remote.close)
+
+    def logs(self, since: str, lines: int) -> list[str]:
+        """Return the most recent lines of all nodes' logs, merged in time order."""
+        command = (
+            f"journalctl --unit={' --unit='.join(self.units)} --no-pager --quiet "
+            f"--output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
+        )
+
+        def ask(remote: Remote) -> list[str]:
+            try:
+                return [
+                    f"{line.partition(' ')[0]} {remote.name} {line.partition(' ')[2].partition(' ')[2]}"
+                    for line in remote.run(command).splitlines()
+                ]
+            except RemoteError as error:
+                return [f"~ {error}"]
+
+        return sorted(line for found in self.each(ask).values() for line in found)[-lines:]

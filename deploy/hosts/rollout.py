@@ -24,7 +24,7 @@ import msgspec
 
 from deploy.backup import status_file
 from deploy.hosts import credentials
-from deploy.hosts.checks import Facts, Finding, check_host, generation_in, other_generation
+from deploy.hosts.checks import Facts, Finding, check_host, fetch_facts, generation_in, other_generation
 from deploy.hosts.inventory import (
     ACCESS_DIRECTORY,
     ACCESS_FILES,
@@ -37,12 +37,11 @@ from deploy.hosts.inventory import (
     SOCKET_UNIT,
 )
 from deploy.hosts.nodes import Nodes
-from deploy.hosts.package import CURRENT, RELEASES, Package, describe
+from deploy.hosts.package import CURRENT, RELEASES, Package, describe, prune_script, unpack_script
 from deploy.hosts.plan import Effect, Plan, make
-from deploy.hosts.remote import Remote, RemoteError
+from deploy.hosts.remote import Remote, RemoteError, RolloutError
 from deploy.hosts.storage_checks import check_storage, ranges_short, retired_nodes
 from deploy.monitoring.diagnostics import DISK_SPACE
-from journal.errors import BorealError
 from storage.ranges.reports import Overview
 
 READY_SECONDS_MAX = 300
@@ -77,13 +76,6 @@ _TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE, *KMS_
 _BACKUP_UNITS = "boreal-backup.service boreal-backup-expire.timer"
 _JOINING = "/run/systemd/system/boreal.service.d/joining.conf"
 _LEAVING = "/run/systemd/system/boreal.service.d/leaving.conf"
-
-
-class RolloutError(BorealError):
-    """The rollout stopped before all hosts matched the inventory. The message gives the reason."""
-
-    sqlstate = "F0000"
-    next_step = "Check `boreal hosts status INVENTORY`, fix the cause, and run the command again."
 
 
 def encryption_script(release: str, kms_key: str) -> str:
@@ -130,17 +122,8 @@ class Rollout:
             listens = [config.node.peer_address, (config.ports.http_host, config.ports.http_port)]
             listens += [(config.ports.pg_host, config.ports.pg_port)] if config.node.runs_sql else []
             certificates = [f"{SETTINGS_DIRECTORY}/{kind}/node.pem" for kind in credentials.KINDS]
-            order = {
-                "data_directory": DATA_DIRECTORY,
-                "current": CURRENT,
-                "releases": RELEASES,
-                "files": [*_TEXTS, *certificates],
-                "listens": listens,
-            }
-            began = time.time()
-            facts = msgspec.json.decode(remote.probe(order), type=Facts)
-            # The host read its clock at some point between `began` and now.
-            return facts, min(0.0, facts.time - began) or max(0.0, facts.time - time.time())
+            units = ("boreal.service", "boreal.socket")
+            return fetch_facts(remote, units, DATA_DIRECTORY, [*_TEXTS, *certificates], listens)
 
         answers = self._nodes.each(ask)
         self.facts = {name: facts for name, (facts, _) in answers.items()}
@@ -353,18 +336,8 @@ class Rollout:
         if names and self._package:
             began = time.monotonic()
             release, archive = self._package.name, self._archive().read_bytes()
-            self._nodes.each(lambda remote: self._unpack(remote, release, archive), names)
+            self._nodes.each(lambda remote: remote.run(unpack_script(release), archive), names)
             self._say(f"installed {release} on {', '.join(names)} in {time.monotonic() - began:.1f} s")
-
-    def _unpack(self, remote: Remote, name: str, archive: bytes) -> None:
-        """Unpack a release next to the existing ones, and check that its `boreal` command runs."""
-        partial = f"{RELEASES}/.partial"
-        remote.run(
-            f"rm -rf {partial}; mkdir -p {partial}; tar -xz -C {partial}\n"
-            f"{partial}/{name}/bin/boreal --version > /dev/null\n"
-            f"mv -T {partial}/{name} {RELEASES}/{name}; rmdir {partial}",
-            archive,
-        )
 
     def _start_together(self, plans: list[Plan]) -> None:
         """Start nodes that are not running at the same time, and wait until all are ready."""
@@ -398,8 +371,7 @@ class Rollout:
         if plan.encrypts and plan.backup == "start":  # before the next member's backup is stopped too
             self._change_backup(plan)
         if plan.activates and facts.release:  # keep the previous release for rollback
-            kept = f"{plan.release}|{facts.release}"
-            remote.run(f'cd {RELEASES}; for each in *; do case "$each" in {kept}) ;; *) rm -rf "$each" ;; esac; done')
+            remote.run(prune_script(plan.release, facts.release))
 
     def _leave(self, plan: Plan) -> None:
         """Turn a follower into a stateless gateway. Its clients wait in the socket's backlog in the meantime."""

@@ -148,6 +148,12 @@ def provider_of(uri: str) -> Provider:
     raise EncryptionError(f"{uri!r} is not a KMS key", f"Write {FORMS}.")
 
 
+def packages_for(patterns: list[str]) -> set[str]:
+    """Return the client packages for the schemes that these keys, or patterns of keys, start with."""
+    schemes = {each.partition(":")[0] for each in patterns}
+    return {each.package for each in _PROVIDERS if each.package and each.pattern.partition(":")[0] in schemes}
+
+
 def wrap(uri: str, secret: bytes) -> bytes:
     """Return a `WrappedKey` as JSON. Raise EncryptionError unless the KMS both wraps the secret and unwraps it."""
     wrapped = msgspec.json.encode(WrappedKey(uri, provider_of(uri).call(uri, secret, True)))

@@ -13,10 +13,13 @@ a name that ends in `.tmp`, so a crash leaves either a whole cluster or somethin
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import errno
 import logging
+import math
 import os
+import secrets
 import shutil
 import time
 import weakref
@@ -125,6 +128,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
+        peer_regions: The regions in which the fleet is to create the peers of a restored cluster.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
@@ -148,6 +152,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     placement: str = ""
     peers: tuple[str, ...] = ()
     witness_region: str = ""
+    peer_regions: tuple[str, ...] = ()
     membership: Membership | None = None
 
     @property
@@ -163,6 +168,25 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     def earliest_recoverable(self, now: float) -> float:
         """Return the earliest time that a copy can be made from."""
         return max(self.recoverable_since, now - self.recovery_days * DAY_SECONDS)
+
+
+def new_identifier() -> str:
+    """Return a random cluster ID."""
+    return base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26]
+
+
+def new_cluster(settings: ServiceSettings, account: str, now: float) -> Cluster:
+    """Return the record of a new cluster with the service's defaults."""
+    return Cluster(
+        identifier=new_identifier(),
+        account=account,
+        created_at=round(now, 3),
+        # DSQL's default is 0, but the journal keeps one day in any case.
+        recovery_days=0 if settings.profile == "dsql-strict" else 1,
+        recoverable_since=math.floor(now),
+        kms_key=settings.kms_key,
+        region=settings.region if settings.fleet_host else "",
+    )
 
 
 class ClusterStore:
@@ -199,6 +223,10 @@ class ClusterStore:
     def directory(self, identifier: str) -> Path:
         """Return the directory that holds everything of a cluster."""
         return self._root / identifier
+
+    def unfinished_directory(self, identifier: str) -> Path:
+        """Return the directory that the first `save` of a cluster renames, with any files that are already in it."""
+        return self.directory(identifier).with_suffix(_TEMPORARY)
 
     def node_config(self, cluster: Cluster) -> Config:
         """Return the settings of the cluster's process."""
@@ -289,7 +317,7 @@ def _write(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
 
 def _create(directory: Path, cluster: Cluster) -> None:
     temporary = directory.with_suffix(_TEMPORARY)
-    temporary.mkdir(0o700)
+    temporary.mkdir(0o700, exist_ok=True)
     _write(temporary, cluster, with_policy=True)
     temporary.rename(directory)
     fsync_directory(directory.parent)

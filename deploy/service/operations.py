@@ -8,11 +8,9 @@ response, and `Operations.call` saves the record.
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import hashlib
 import math
-import secrets
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -28,7 +26,7 @@ from msgspec.structs import replace
 from deploy.keys.directory import check_access
 from deploy.keys.kms import EncryptionError
 from deploy.service import model
-from deploy.service.clusters import DATA_NAME, Cluster, Receipt, Source
+from deploy.service.clusters import DATA_NAME, Cluster, Receipt, Source, new_cluster
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.model import ApiError, invalid
 from deploy.service.settings import ServiceSettings
@@ -182,18 +180,11 @@ class Operations:
         if len(clusters) >= settings.clusters_max:
             message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
             raise over_quota("*", "clusters_max", message)
-        cluster = Cluster(
-            identifier=base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26],
-            account=caller.key.account,
-            created_at=round(now, 3),
+        cluster = replace(
+            new_cluster(settings, caller.key.account, now),
             deletion_protection=request.deletion_protection_enabled,
             tags=_without_reserved_keys(request.tags),
-            # DSQL's default is 0, but the journal keeps one day in any case.
-            recovery_days=0 if settings.profile == "dsql-strict" else 1,
-            recoverable_since=math.floor(now),
-            kms_key=settings.kms_key,
             creation=receipt,
-            region=settings.region if settings.fleet_host else "",
         )
         if request.source is not None:
             cluster = self._with_source(cluster, request.source.point_in_time, caller, now)

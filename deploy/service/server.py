@@ -16,7 +16,7 @@ import logging
 import os
 import signal
 import socket
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
@@ -36,6 +36,7 @@ from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.operations import Operations
+from deploy.service.restores import Adopter, serve_restore
 from deploy.service.router import Router
 from deploy.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.service.supervisor import Destinations, Supervisor
@@ -53,7 +54,7 @@ logger = logging.getLogger(__name__)
 RENEWAL_CHECK_SECONDS = 86_400.0
 
 
-class Fleet(Protocol):
+class Fleet(Adopter, Protocol):
     """A host's part in a fleet (`deploy.fleet.host`). It calls `on_regions` when `calls.regions` has changed."""
 
     calls: Calls
@@ -165,7 +166,8 @@ async def _serve(
             fleet.on_regions = reload.set
             reload.set()
         path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
-        closing.callback((await asyncio.start_unix_server(partial(_hold, supervisor), path)).close)
+        command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
+        closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
         api = await closing.enter_async_context(serve_api(settings, calls, destinations, api_sockets, router.tls))
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
@@ -227,10 +229,17 @@ async def _renew(
             supervisor.reload()
 
 
-async def _hold(supervisor: Supervisor, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Keep a cluster awake for a local command until it disconnects (`deploy.admin.api.keep_awake`)."""
+async def _serve_command(
+    supervisor: Supervisor,
+    restore: Callable[[bytes, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    """Serve a restore, or keep a cluster awake until the command disconnects (`deploy.admin.api.keep_awake`)."""
     try:
-        async with supervisor.awake((await reader.readline()).decode(errors="replace").strip()):
+        if (line := await reader.readline()).startswith(b"{"):
+            return await restore(line, reader, writer)
+        async with supervisor.awake(line.decode(errors="replace").strip()):
             writer.write(b"\n")
             await reader.read(1)
     except SqlError as error:

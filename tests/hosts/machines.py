@@ -12,11 +12,14 @@ directory, and removes anything that a killed run left behind.
 
 from __future__ import annotations
 
+import ctypes
 import fcntl
 import os
 import shutil
 import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 SUITE = "bookworm"
@@ -150,6 +153,24 @@ class Machine:
         state = "up" if cable else "down"
         run("nsenter", f"--net=/run/netns/{self._namespace}", "ip", "link", "set", f"vb-{self.name}", state)
 
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Suspend all of the host's processes. Its kernel still accepts connections."""
+        (self._group / "cgroup.freeze").write_text("1")
+        try:
+            yield
+        finally:
+            (self._group / "cgroup.freeze").write_text("0")
+
+    @contextmanager
+    def cut_off(self, others: list[Machine]) -> Iterator[None]:
+        """Silently lose the host's packets to these others. Clients still reach it."""
+        self.run(";".join(f"ip neighbor replace {each.address} dev host0 lladdr 02:00:00:00:00:01" for each in others))
+        try:
+            yield
+        finally:
+            self.run("ip neighbor flush dev host0 nud permanent")
+
     def slow_disk(self, writes: int) -> None:
         """Limit the host's disk to `writes` write operations per second. 0 removes the limit."""
         device = _device(self._directory)
@@ -211,6 +232,16 @@ class Machines:
     def inside(self, *command: str | Path) -> list[str]:
         """Return a command line that runs `command` locally, in the hosts' network namespace."""
         return ["nsenter", f"--net=/run/netns/{self._namespace}", *(str(part) for part in command)]
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Move this thread, and the threads and processes that it starts, into the hosts' network namespace."""
+        with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{self._namespace}") as theirs:
+            assert ctypes.CDLL(None).setns(theirs.fileno(), 0) == 0
+            try:
+                yield
+            finally:
+                assert ctypes.CDLL(None).setns(own.fileno(), 0) == 0
 
     def operate(self, *command: str | Path) -> subprocess.CompletedProcess[str]:
         """Run a command in the hosts' network namespace, with an `ssh` that can log in to the hosts."""

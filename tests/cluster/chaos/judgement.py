@@ -112,11 +112,11 @@ def ask_gateways(
                     f"{node.name}: {count} rows of TPC-B history; pgbench was told of {acknowledged} and lost {lost} "
                     "connections"
                 )
-            _read_all(connection, node.name, recorder, keys)
+            read_all(connection, node.name, recorder, keys)
     return problems
 
 
-def _read_all(
+def read_all(
     connection: psycopg.Connection[tuple[object, ...]], node: str, recorder: Recorder, keys: Iterable[int]
 ) -> None:
     attempt = Attempt(f"last reader of {node}", 0, node)

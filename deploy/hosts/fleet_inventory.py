@@ -1,0 +1,96 @@
+"""The inventory of a fleet, from which the settings of each host's `boreal serve` follow (docs/guides/fleet.md)."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import Meta
+
+from deploy.config import ConfigError, NodeName, load_settings
+from deploy.keys.kms import packages_for
+from deploy.service.settings import ServiceSettings
+
+DIRECTORY = "/var/lib/boreal-service"
+CONFIGURATION = "/etc/boreal/service.toml"
+
+
+class HostEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One host. Its first three fields are the settings `fleet_host`, `region` and `availability_zone`.
+
+    Attributes:
+        ssh: Destination for `ssh`. Empty means `address`.
+    """
+
+    address: Annotated[str, Meta(min_length=1)]
+    region: str
+    zone: str = ""
+    ssh: str = ""
+    settings: dict[str, Any] = {}
+
+
+class FleetInventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The hosts by the operator's names for them, and the settings of all."""
+
+    domain: str
+    hosts: Annotated[dict[NodeName, HostEntry], Meta(min_length=3, max_length=1000)]
+    settings: dict[str, Any] = {}
+
+    @property
+    def kms_packages(self) -> set[str]:
+        """Return the Python packages that the hosts need for their KMS keys."""
+        keys = [key for each in map(self.service, self.hosts) for key in (each.kms_key, *each.kms_keys_allowed)]
+        return packages_for(keys)
+
+    def service(self, name: str) -> ServiceSettings:
+        """Return a host's settings, without its seeds. Raise ConfigError if they are invalid."""
+        return load_settings(ServiceSettings, None, {}, self._values(name), f"hosts.{name}")
+
+    def configurations(self) -> dict[str, str]:
+        """Return the contents of each host's `CONFIGURATION`. All hosts are seeds, because any may be lost."""
+        seeds = sorted(f"{each.fleet_host}:{each.fleet_port}" for each in map(self.service, self.hosts))
+        heading = "# Written by `boreal hosts`: change the inventory, not this file.\n"
+        return {name: heading + _toml(self._values(name) | {"fleet_seeds": seeds}) for name in self.hosts}
+
+    def _values(self, name: str) -> dict[str, Any]:
+        host = self.hosts[name]
+        derived = {
+            "data_directory": DIRECTORY,
+            "domain": self.domain,
+            "region": host.region,
+            "availability_zone": host.zone,
+            "fleet_host": host.address,
+            "fleet_seeds": [],
+        }
+        for key in derived.keys() & (given := self.settings | host.settings):
+            raise ConfigError(f"{key} is derived from the inventory and cannot be set")
+        if "profile" in host.settings:
+            raise ConfigError("profile must be the same on all hosts: move it to [settings]")
+        return derived | dict.fromkeys(("pg_host", "api_host"), "::" if ":" in host.address else "0.0.0.0") | given
+
+
+def read_fleet(file: Path) -> FleetInventory | None:
+    """Read and check an inventory. Return None if it is that of a single cluster. Raise ConfigError."""
+    try:
+        if "cluster" in (content := tomllib.loads(file.read_text("utf-8"))):
+            return None
+        inventory = msgspec.convert(content, FleetInventory)
+        if len({host.address for host in inventory.hosts.values()}) < len(inventory.hosts):
+            raise ConfigError("two hosts have the same address")
+        for name in inventory.hosts:
+            inventory.service(name).cluster_config()
+    except (OSError, ValueError, ConfigError) as error:
+        raise ConfigError(f"inventory {file}: {error}") from error
+    return inventory
+
+
+def _toml(values: dict[str, Any], prefix: str = "") -> str:
+    """Encode settings with dotted keys. JSON's strings, numbers, booleans and lists are also valid TOML."""
+    return "".join(
+        _toml(value, f"{prefix}{key}.")
+        if isinstance(value, dict)
+        else f"{prefix}{key} = {msgspec.json.encode(value).decode()}\n"
+        for key, value in values.items()
+    )

@@ -1,0 +1,309 @@
+"""Installs and restarts the hosts of a fleet. The fleet itself decides where the clusters' members are.
+
+    inspect ─▶ unpack ─▶ found the fleet, if no host has ever had one ─▶ start the hosts that are down, together
+            ─▶ restart the others one at a time, each once the fleet reports no problem ─▶ write dsql.env and ca.pem
+
+Each run derives its steps from what it finds on the hosts, so it also finishes an interrupted one. The fleet's key
+passes through this process's memory and ssh, and is never on a command line or on the operator's disk.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shlex
+import time
+import tomllib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import msgspec
+
+from deploy import client_environment
+from deploy.certificates import LocalTls
+from deploy.fleet.commands import FleetStatus, HostStatus
+from deploy.hosts.checks import Facts, Finding, check_machine, fetch_facts
+from deploy.hosts.fleet_inventory import CONFIGURATION, DIRECTORY, FleetInventory
+from deploy.hosts.package import RELEASES, describe, prune_script, unpack_script
+from deploy.hosts.remote import Remote, RemoteError, Remotes, RolloutError
+from deploy.service.settings import FLEET_KEY_NAME, ServiceSettings
+from journal.durable_files import replace_file
+
+UNIT = "boreal-serve"
+STALLED_SECONDS_MAX = 300
+"""How long to wait for a host or the fleet while nothing changes."""
+FINGERPRINT_NAME = "fleet.sha256"
+"""The operator's file with a hash of the fleet's key. It shows that a fleet exists, even if these hosts are empty."""
+KEY_FILE = f"{DIRECTORY}/{FLEET_KEY_NAME}"
+UNFINISHED_FILE = "/opt/boreal/unfinished"
+"""Exists from before a host's files change until its service is known to work with them."""
+_FIXED_SETTINGS = ("domain", "profile", "region", "fleet_host", "fleet_port")
+_AS_SERVICE = (
+    f"user=$(systemctl show --property=User --value {UNIT} | grep . || echo root)\n"
+    f'[ -d {DIRECTORY} ] || install -d -m 0700 -o "$user" -g "$user" {DIRECTORY}\n'
+    'cd /; umask 077; runuser -u "$user" --'
+)
+_START = f"""
+systemctl enable --quiet {UNIT}; systemctl reset-failed {UNIT} 2> /dev/null || true; systemctl start --no-block {UNIT}
+for _ in $(seq {2 * STALLED_SECONDS_MAX}); do
+    sleep 0.5
+    case "$(systemctl show --property=SubState --value {UNIT})" in
+        running) exit 0 ;; failed | auto-restart*) break ;;
+    esac
+done
+echo "the service has not started; last lines of its log:" >&2
+journalctl --unit={UNIT} --identifier=boreal --lines=6 --no-pager --output=cat >&2; exit 1
+"""
+
+
+class FleetRollout(Remotes):
+    """One run of `boreal hosts` on a fleet. Its methods raise RemoteError if a command fails.
+
+    Args:
+        kept: The operator's state directory.
+        archive: Returns the package to install. It is called only if a host needs one.
+        say: Prints a message for the operator.
+    """
+
+    units = (UNIT,)
+
+    def __init__(
+        self,
+        inventory: FleetInventory,
+        sockets: Path,
+        kept: Path,
+        archive: Callable[[], Path],
+        say: Callable[[str], None],
+    ) -> None:
+        super().__init__({name: host.ssh or host.address for name, host in inventory.hosts.items()}, sockets)
+        self.facts: dict[str, Facts] = {}
+        self._settings = {name: inventory.service(name) for name in inventory.hosts}
+        self._addresses = {name: (each.fleet_host, each.fleet_port) for name, each in self._settings.items()}
+        self._texts = inventory.configurations()
+        self._releases: dict[str, str] = {}
+        self._kept = kept
+        self._archive = archive
+        self._say = say
+        self._key = ""
+
+    def inspect_hosts(self, *, upgrade: bool) -> dict[str, list[Finding]]:
+        """Fill in `facts`, and return the findings by host. A host keeps its release unless `upgrade` is set."""
+
+        def ask(remote: Remote) -> tuple[Facts, float]:
+            own = self._settings[remote.name]
+            listens = [self._addresses[remote.name], (own.pg_host, own.pg_port), (own.api_host, own.api_port)]
+            return fetch_facts(remote, self.units, DIRECTORY, [CONFIGURATION, KEY_FILE, UNFINISHED_FILE], listens)
+
+        answers, findings = self.each(ask), {}
+        self.facts = {name: facts for name, (facts, _) in answers.items()}
+        self._key = next(filter(None, (facts.files[KEY_FILE] for facts in self.facts.values())), "")
+        needy = [name for name, facts in self.facts.items() if upgrade or not facts.release]
+        packages = dict.fromkeys(needy, describe(self._archive())) if needy else {}
+        for name, (facts, ahead_seconds) in answers.items():
+            self._releases[name] = packages[name].name if name in packages else facts.release
+            findings[name] = check_machine(facts, packages.get(name), ahead_seconds, DIRECTORY)
+            findings[name] += map(Finding, self._conflicts(name))
+        if not all(facts.is_active for facts in self.facts.values()):
+            for name, unreached in self.each(self._check_connectivity).items():
+                findings[name] += unreached
+        return findings
+
+    def plan(self) -> dict[str, list[str]]:
+        """Describe what `apply` does on each host."""
+        plans: dict[str, list[str]] = {}
+        for name, facts in self.facts.items():
+            changed = f": {', '.join(self._changed(name))}" if facts.files[CONFIGURATION] else ""
+            steps = {
+                f"install {self._releases[name]}": self._releases[name] != facts.release,
+                f"write {CONFIGURATION}{changed}": bool(self._changed(name)),
+                "join the fleet" if self._key or plans else "create a NEW fleet": not facts.files[KEY_FILE],
+                "restart the service" if facts.is_active else "start the service": self._must_start(name),
+            }
+            plans[name] = list(filter(steps.get, steps))
+        return plans
+
+    def apply(self) -> None:
+        """Carry out the plan, and write the clients' files. Raise RolloutError if the fleet's problems persist."""
+        first = next(iter(self.remotes))
+        if lacking := [name for name, facts in self.facts.items() if self._releases[name] not in facts.releases]:
+            archive = self._archive().read_bytes()
+            self.each(lambda remote: remote.run(unpack_script(self._releases[remote.name]), archive), lacking)
+        if not self._key:
+            self._install(first, self._releases[first], self._texts[first])
+            init = f"{_AS_SERVICE} boreal fleet init --config {CONFIGURATION} > /dev/null; cat {KEY_FILE}"
+            self._key = self.remotes[first].run(init)
+        self._kept.mkdir(0o700, parents=True, exist_ok=True)
+        replace_file(self._kept / FINGERPRINT_NAME, _fingerprint(self._key).encode())
+        states = self.each(lambda remote: remote.run(f"systemctl is-active {UNIT} || true").strip())
+        serving = [name for name, facts in self.facts.items() if states[name] == "active" and facts.files[KEY_FILE]]
+        self.each(lambda remote: self._change(remote.name), self.facts.keys() - serving)
+        self._drain_predecessors(first)
+        for name in sorted(serving, key=lambda each: not self.facts[each].files[UNFINISHED_FILE]):
+            if self._must_start(name):
+                self._restart(name)
+            elif self._changed(name):
+                self._write(name, self._texts[name])
+        for each in self._wait(first, _problems).hosts:
+            if (each.host.address, each.host.port) not in self._addresses.values():
+                drain = f"boreal fleet drain {each.host.name} --data {DIRECTORY}"
+                self._say(f"note: {each.host.address} is not in the inventory; to retire it, run `{drain}` on a host")
+        if len(set(self._releases.values())) > 1:
+            self._say("note: the hosts have different releases; run `boreal hosts upgrade`")
+        self._publish(first)
+
+    def status(self, *names: str) -> FleetStatus:
+        """Return the fleet's status from the first of these hosts that answers."""
+        reasons = []
+        for name in names:
+            try:
+                answer = self.remotes[name].run(f"boreal fleet status --json --data {DIRECTORY} || [ $? = 1 ]")
+                return msgspec.json.decode(answer, type=FleetStatus)
+            except RemoteError as error:
+                reasons.append(str(error))
+            except msgspec.MsgspecError:
+                reasons.append(f"{name}: {answer.strip()}")
+        raise RemoteError("\n".join(reasons))
+
+    def _conflicts(self, name: str) -> Iterator[str]:
+        """Yield the reasons why a host cannot be part of this fleet."""
+        key, file = self.facts[name].files[KEY_FILE], self._kept / FINGERPRINT_NAME
+        if key and _fingerprint(key) != (file.read_text() if file.exists() else _fingerprint(self._key)):
+            yield f"{KEY_FILE} is that of another fleet; remove the host from the inventory, or erase {DIRECTORY}"
+        if not self._key and file.exists():
+            yield f"no listed host is in the fleet; add one that is, or delete {file} to create a new, EMPTY fleet"
+        present = self._present(name)
+        for setting in _FIXED_SETTINGS if key and present else ():
+            if (old := present.get(setting, getattr(ServiceSettings(), setting))) != getattr(
+                self._settings[name], setting
+            ):
+                yield f"{setting} cannot be changed on a host that has joined; set it back to {old}"
+
+    def _check_connectivity(self, remote: Remote) -> list[Finding]:
+        # A service that is starting, or has yet to join, does not listen on the fleet port.
+        facts = self.facts[remote.name]
+        unsure = [name for name, each in self.facts.items() if each.is_active and self._must_start(name)]
+        own = None if facts.is_active or any(facts.taken.values()) else self._addresses[remote.name]
+        others = {name: address for name, address in self._addresses.items() if name not in (remote.name, *unsure)}
+        unreached = msgspec.json.decode(remote.probe({"own": own, "others": others}), type=dict[str, str])
+        return [
+            Finding(f"cannot reach {name} on port {others[name][1]}: {reason}; check the firewalls")
+            for name, reason in unreached.items()
+        ]
+
+    def _present(self, name: str) -> dict[str, object]:
+        try:
+            return tomllib.loads(self.facts[name].files[CONFIGURATION])
+        except tomllib.TOMLDecodeError as error:
+            raise RolloutError(f"{name}: {CONFIGURATION} is damaged, so delete it: {error}") from error
+
+    def _changed(self, name: str) -> list[str]:
+        present, wanted = self._present(name), tomllib.loads(self._texts[name])
+        return [key for key in present | wanted if present.get(key) != wanted.get(key)]
+
+    def _must_start(self, name: str) -> bool:
+        facts = self.facts[name]
+        is_current = facts.release == self._releases[name] and set(self._changed(name)) <= {"fleet_seeds"}
+        return not (is_current and facts.is_active and facts.files[KEY_FILE] and not facts.files[UNFINISHED_FILE])
+
+    def _restart(self, name: str) -> None:
+        """Change a serving host once the fleet can do without it, and undo that if it does not come up."""
+        facts = self.facts[name]
+
+        def obstacles(status: FleetStatus) -> list[str]:
+            # An interrupted run may have left this host as the fleet's only problem.
+            down = [(each.host.address, each.host.port) for each in status.hosts if not _is_up(each)]
+            return [] if facts.files[UNFINISHED_FILE] and down == [self._addresses[name]] else _problems(status)
+
+        self._wait(name, obstacles)
+        try:
+            self._change(name)
+        except (RemoteError, RolloutError) as error:
+            self._say(f"{error}\nrolling {name} back to {facts.release}")
+            self._start(name, facts.release, facts.files[CONFIGURATION])
+            raise RolloutError(f"{name} was rolled back, and the remaining hosts were not changed") from error
+
+    def _change(self, name: str) -> None:
+        began, old, new = time.monotonic(), self.facts[name].release, self._releases[name]
+        self._start(name, new, self._texts[name])
+        if old not in ("", new):
+            self.remotes[name].run(prune_script(old, new))
+        self._say(f"{name} is up after {time.monotonic() - began:.1f} s")
+
+    def _start(self, name: str, release: str, text: str) -> None:
+        def obstacles(status: FleetStatus) -> list[str]:
+            up = [(each.host.address, each.host.port) for each in status.hosts if _is_up(each)]
+            return [] if self._addresses[name] in up else [f"the clusters on {name} have not caught up"]
+
+        remote = self.remotes[name]
+        self._install(name, release, text)
+        if not self.facts[name].files[KEY_FILE]:
+            remote.run(f"{_AS_SERVICE} sh -ec '{_replace_script(KEY_FILE, self._key)}'", self._key.encode())
+        remote.run(_START)
+        self._wait(name, obstacles)
+        remote.run(f"rm {UNFINISHED_FILE}")
+
+    def _install(self, name: str, release: str, text: str) -> None:
+        """Put a release and a configuration in place, and stop the service."""
+        self.remotes[name].run(f"echo {release} > {UNFINISHED_FILE}; {RELEASES}/{release}/bin/activate")
+        self._write(name, text)
+        self.remotes[name].run(f"systemctl stop {UNIT}")
+
+    def _write(self, name: str, text: str) -> None:
+        create = f"install -m 0640 -g boreal /dev/null {CONFIGURATION}.tmp"
+        self.remotes[name].run(f"{create}; {_replace_script(CONFIGURATION, text)}", text.encode())
+
+    def _drain_predecessors(self, name: str) -> None:
+        """Give up on each host whose address now belongs to another one, without waiting for `host_lost_seconds`."""
+        hosts = self.status(name).hosts
+        taken = {(each.host.address, each.host.port) for each in hosts if _is_up(each)}
+        for each in hosts:
+            if each.state == "silent" and not each.host.is_draining and (each.host.address, each.host.port) in taken:
+                self.remotes[name].run(f"boreal fleet drain {shlex.quote(each.host.name)} --data {DIRECTORY}")
+                self._say(f"{each.host.address} has lost its disk, so the fleet rebuilds its members")
+
+    def _wait(self, name: str, obstacles: Callable[[FleetStatus], list[str]]) -> FleetStatus:
+        """Poll a host until its status shows no obstacles. Raise RolloutError if they stop changing."""
+        seen, deadline = set[str](), 0.0
+        while text := "; ".join(obstacles(status := self.status(name))):
+            if text not in seen:
+                seen.add(text)
+                deadline = time.monotonic() + STALLED_SECONDS_MAX
+                self._say(f"waiting: {text}")
+            if time.monotonic() > deadline:
+                raise RolloutError(f"no progress for {STALLED_SECONDS_MAX} s: {text}")
+            time.sleep(2.0)
+        return status
+
+    def _publish(self, name: str) -> None:
+        """Write the files with which clients on this machine reach the fleet through a host."""
+        remote, own, tls = self.remotes[name], self._settings[name], LocalTls.of(self._kept)
+        for file in (tls.ca_file, tls.bundle_file):
+            replace_file(file, remote.run(f"cat {own.tls_directory / file.name}").encode(), 0o644)
+        host = own.fleet_host if own.pg_host in ("0.0.0.0", "::") else own.pg_host
+        variables = client_environment.client_variables(
+            key=None, region=own.region, host=host, port=own.pg_port, tls=tls
+        )
+        for word in shlex.split(remote.run(f"cat {DIRECTORY}/{client_environment.FILE_NAME}")):
+            variable, _, value = word.partition("=")
+            if variable in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_ENDPOINT_URL_DSQL", "CLUSTER_ZONE"):
+                variables[variable] = value
+        variables["AWS_CA_BUNDLE"] = str(tls.bundle_file)
+        client_environment.publish(variables, self._kept, shows_secret=False)
+        self._say(f"the fleet is ready; to use it, run `. {self._kept / client_environment.FILE_NAME}`")
+
+
+def _is_up(status: HostStatus) -> bool:
+    return status.state in ("up", "full")
+
+
+def _problems(status: FleetStatus) -> list[str]:
+    """Return the reasons not to stop a host. A full host still serves, and may need new settings to have room."""
+    return [each for each in status.problems if not each.endswith(" is full")]
+
+
+def _fingerprint(key: str) -> str:
+    return hashlib.sha256(key.strip().encode()).hexdigest()
+
+
+def _replace_script(path: str, text: str) -> str:
+    """Return a script that atomically replaces a file with `text` from standard input, unless that is cut short."""
+    return f"cat > {path}.tmp; [ $(wc -c < {path}.tmp) = {len(text.encode())} ]; sync {path}.tmp; mv {path}.tmp {path}"
