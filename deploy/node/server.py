@@ -86,7 +86,9 @@ from storage.view import StorageView
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
     from deploy.node.sql_part import SqlPart
+    from frontend.http.connections import HandedOver
     from frontend.services.node_state import Services
+    from frontend.wire.handover import Client
     from frontend.wire.listener import Listener
 
 logger = logging.getLogger(__name__)
@@ -99,7 +101,7 @@ class Node:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
         hosted_as: For a cluster of `boreal serve` or a forked gateway, a number from 1 that distinguishes it from its
-            siblings. Such a node opens no port for clients: its parent passes them (`Listener.adopt`, `adopt_http`).
+            siblings. Such a node opens no port for clients: its parent passes them (`adopt`, `adopt_http`).
             Its admin API is a Unix socket in `pg_socket_directory`.
         network: Replaces the host's network if `environment` is None.
 
@@ -182,16 +184,20 @@ class Node:
         """Return the PostgreSQL port, or 0 if the node runs no SQL or is starting."""
         return self.sql.port if self.sql is not None else 0
 
-    async def start(self) -> None:
+    async def start(self, stopped_at: float = math.inf) -> None:
         """Start all components and return when clients can connect. On failure, undo the partial startup.
 
         A member waits up to `join_seconds` for the others and then continues without them. It rejects strong reads and
         writes until a quorum is available.
 
+        Args:
+            stopped_at: See `ReplicaSettings.stopped_at`.
+
         Raises:
             BorealError: For example, the data directory is in use, the journal is damaged, or TLS files are invalid.
             OSError: A port is in use.
         """
+        self._context.stopped_at = stopped_at
         asyncio.get_running_loop().set_exception_handler(self._on_loop_exception)
         try:
             await self._start()
@@ -287,6 +293,10 @@ class Node:
         await self._closing.aclose()
         self.stopped.set()
 
+    def hasten_election(self) -> None:
+        """Have a member without a leader campaign as soon as that is safe. The node need not have started."""
+        self._context.needs_leader.set()
+
     def reload(self) -> None:
         """Reload certificates, keys and access rules for new connections.
 
@@ -354,18 +364,28 @@ class Node:
         await load_module("deploy.node.http")
         await self._start_http(sockets, control)
 
-    async def adopt_http(self, client: socket.socket) -> None:
+    async def adopt(self, accepted: socket.socket, client: Client) -> None:
+        """Serve a client of `boreal serve`. The node must run SQL, and calls must not overlap."""
+        from frontend.http.connections import HandedOver  # already loaded by the fork server
+
+        assert self.listener is not None
+        if client.protocol == "https":
+            await self.adopt_http(accepted, HandedOver(client, self.listener.pending_connections))
+        else:
+            await self.listener.adopt(accepted, client)
+
+    async def adopt_http(self, client: socket.socket, handed_over: HandedOver | None = None) -> None:
         """Serve an HTTP connection that another process has accepted. Calls must not overlap."""
         if self.http is None:
             self._closing.push_async_callback(self._close_http, [])
-            await self._start_http([], self._control)
+            await self._start_http([], self._control, is_tenant=handed_over is not None)
         assert self.http is not None
-        await self.http.adopt(client)
+        await self.http.adopt(client, handed_over)
 
-    async def _start_http(self, sockets: list[socket.socket], control: Control) -> None:
+    async def _start_http(self, sockets: list[socket.socket], control: Control, *, is_tenant: bool = False) -> None:
         from deploy.node.http import NodeHttpServer
 
-        self.http = NodeHttpServer(self, self._admission, control, self._logged_in)
+        self.http = NodeHttpServer(self, self._admission, control, self._logged_in, is_tenant=is_tenant)
         await self.http.start(sockets, self._tls)
 
     async def _close_http(self, sockets: list[socket.socket]) -> None:
@@ -377,6 +397,16 @@ class Node:
             each.close()
 
     # ── status ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def login_count(self) -> int:
+        """Return the number of logins so far, over both protocols."""
+        return (self.listener.admitted_count if self.listener else 0) + (self.http.login.count if self.http else 0)
+
+    @property
+    def has_sessions(self) -> bool:
+        """Check whether an authenticated client is being served, over either protocol."""
+        return bool((self.listener and self.listener.connections) or (self.http and self.http.has_sessions))
 
     @property
     def has_joined(self) -> bool:

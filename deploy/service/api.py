@@ -2,7 +2,7 @@
 
     request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
 
-Every request but those for the console (`console.py`) takes this path, including one for an unknown URL, so an
+Every request but those for `console.py` and `metrics.py` takes this path, including one for an unknown URL, so an
 unauthenticated caller learns nothing and every refusal is audited.
 """
 
@@ -68,8 +68,9 @@ async def serve_api(
     supervisor: Destinations,
     sockets: Sequence[socket.socket],
     tls: ServerTls,
+    routes: Sequence[web.RouteDef] = (),
 ) -> AsyncIterator[HttpConnections]:
-    """Serve the API on listening sockets.
+    """Serve the API, the console and further `routes` on listening sockets.
 
     Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
     """
@@ -78,7 +79,7 @@ async def serve_api(
     application = web.Application(client_max_size=BODY_BYTES_MAX)
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
-    application.router.add_routes(console.routes)
+    application.router.add_routes([*console.routes, *routes])
     application.on_shutdown.append(console.close)
     for name, (method, path, _) in OPERATIONS.items():
         application.router.add_route(method, path, partial(handler.handle, name))
@@ -156,7 +157,9 @@ class _Handler:
             raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
         self._call_count += 1
         try:
-            return await self._operations.call(decoded, Caller(key, entry.source_address, entry.aws_region))
+            return await self._operations.call(
+                decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships)
+            )
         finally:
             self._call_count -= 1
 

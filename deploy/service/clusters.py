@@ -233,7 +233,7 @@ class ClusterStore:
         settings, directory = self._settings, self.directory(cluster.identifier)
         own = cluster.membership.settings(directory) if cluster.membership is not None else {}
         if cluster.identifier == SYSTEM:
-            own |= {"profile": "dsql", "commit_failure_share": 0.0}
+            own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
         return settings.cluster_config().replace(
             **own,
             data_directory=str(directory / DATA_NAME),

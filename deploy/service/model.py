@@ -223,7 +223,7 @@ class Unsupported(NamedTuple):
 
 
 UNSUPPORTED_MEMBERS = {
-    "metricGroups": Unsupported("query pg_stat_statements in the cluster instead", []),
+    "metricGroups": Unsupported("GET /metrics on this port has the metrics of every cluster", []),
     "ephemeral": Unsupported("delete the cluster with DeleteCluster"),
     "earlyAccess": Unsupported("there are no early-access features", []),
     "versions": Unsupported("all clusters run the version of the service", []),

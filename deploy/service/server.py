@@ -35,6 +35,7 @@ from deploy.service.api import Calls, serve_api
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
 from deploy.service.lifecycle import Lifecycle
+from deploy.service.metrics import ServiceMetrics
 from deploy.service.operations import Operations
 from deploy.service.restores import Adopter, serve_restore
 from deploy.service.router import Router
@@ -169,7 +170,10 @@ async def _serve(
         command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        api = await closing.enter_async_context(serve_api(settings, calls, destinations, api_sockets, router.tls))
+        routes = ServiceMetrics(settings, store, supervisor).routes
+        api = await closing.enter_async_context(
+            serve_api(settings, calls, destinations, api_sockets, router.tls, routes)
+        )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         message = _publish(settings, files, shows_secret=shows_secret)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import ssl
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 
 import psycopg
 import pytest
@@ -55,6 +58,27 @@ def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
     assert east.delete_cluster(**one)["status"] == "DELETING"
     ohio.get_waiter("cluster_not_exists").wait(**other, WaiterConfig=QUICKLY)
     until(lambda: not any(any(fleet.root.glob(f"*/*/clusters/{each['identifier']}*")) for each in (first, second)))
+
+
+def test_http_is_relayed(fleet: Fleet) -> None:
+    first, _ = fleet.pair()
+    fleet.run(0, first, "SELECT 1")
+    witness, token = fleet.services[2].addresses, fleet.client().generate_db_connect_admin_auth_token(first["endpoint"])
+    context = ssl.create_default_context(cafile=witness.ca_file)
+    headers = {"Neon-Connection-String": "postgresql://admin@host/postgres", "Authorization": f"Bearer {token}"}
+    with closing(HTTPConnection(first["endpoint"])) as connection:
+        plain = socket.create_connection((witness.pg_address, witness.pg_port), source_address=("127.0.0.2", 0))
+        connection.sock = context.wrap_socket(plain, server_hostname=connection.host)
+        connection.request("POST", "/sql", '{"query": "SELECT host(inet_client_addr())"}', headers)
+        assert json.load(connection.getresponse())["rows"] == [{"host": "127.0.0.2"}]
+    with pytest.raises(psycopg.OperationalError, match="access denied"):  # only the cluster checks passwords
+        psycopg.connect(
+            host="localhost",
+            port=witness.pg_port,
+            password="wrong",
+            sslmode="require",
+            options=f"-c amzn-cluster-id={first['identifier']}",
+        )
 
 
 def test_three_peers_need_no_witness(fleet: Fleet) -> None:
