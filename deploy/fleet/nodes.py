@@ -85,6 +85,7 @@ class LocalNodes:
         control.on_rows.append(self._on_rows)
         links.on_change.append(self._hold)
         supervisor.on_demand = self._announce_demand
+        self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
 
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""

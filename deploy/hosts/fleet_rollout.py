@@ -219,7 +219,7 @@ class FleetRollout(Remotes):
         except (RemoteError, RolloutError) as error:
             self._say(f"{error}\nrolling {name} back to {facts.release}")
             self._start(name, facts.release, facts.files[CONFIGURATION])
-            raise RolloutError(f"{name} was rolled back, and the remaining hosts were not changed") from error
+            raise RolloutError(f"{name} was rolled back, and the remaining hosts were not changed") from None
 
     def _change(self, name: str) -> None:
         began, old, new = time.monotonic(), self.facts[name].release, self._releases[name]

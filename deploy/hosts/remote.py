@@ -161,4 +161,5 @@ class Remotes:
             except RemoteError as error:
                 return [f"~ {error}"]
 
-        return sorted(line for found in self.each(ask).values() for line in found)[-lines:]
+        merged = [line for found in self.each(ask).values() for line in found]
+        return sorted(merged, key=lambda line: line.partition(" ")[0])[-lines:]

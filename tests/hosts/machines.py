@@ -92,6 +92,7 @@ class Machine:
             layers = f"lowerdir={base},upperdir={self._directory / 'disk'},workdir={self._directory / 'work'}"
             run("mount", "-t", "overlay", "overlay", "-o", layers, self.root)
             (self.root / "etc/hostname").write_text(self.name + "\n")
+            (self.root / "etc/hosts").write_text("127.0.0.1 localhost\n")
             network = f"[Match]\nName=host0\n[Network]\nAddress={self.address}/16\nLinkLocalAddressing=no\n"
             (self.root / "etc/systemd/network/10-host0.network").write_text(network)
             if self.features:

@@ -56,7 +56,7 @@ class Operator:
         self.package = build(machines.base.parent / "packages")
         page = (ROOT / "docs/guides/fleet.md").read_text("utf-8")
         [example] = [block for block in code_blocks(page, "toml") if block.startswith("# fleet.toml")]
-        self.inventory.write_text(example.replace("idle_seconds = 60", "idle_seconds = 1\nhost_lost_seconds = 20"))
+        self.inventory.write_text(example.replace("idle_seconds = 60", "idle_seconds = 1"))
 
     def command(self, verb: str, *arguments: str | Path) -> list[str | Path]:
         return [sys.executable, "-m", "deploy.cli", "hosts", verb, self.inventory, *arguments]
@@ -168,7 +168,7 @@ def test_the_first_host_is_wiped_and_a_backup_is_restored(operator: Operator) ->
     run(operator.routes(cluster)[0], "CREATE TABLE t AS SELECT 7")
     first.remove()
     first.boot(operator.machines.base)
-    assert "join the fleet" in operator.deploy()
+    assert "10.0.1.1 has lost its disk" in operator.deploy()
     assert len(operator.status().hosts) == 6
     assert run(operator.routes(cluster)[0], "TABLE t") == [(7,)]
     data = f"{DIRECTORY}/clusters/{cluster['identifier']}/data"
@@ -218,6 +218,9 @@ def measured(what: str, loads: list[Load]) -> Iterator[None]:
 @soak
 def test_fifty_clusters_survive_faults_and_an_upgrade(operator: Operator, tmp_path: Path) -> None:
     following = altered(operator.package, "following", ("\nclass Node:", "\n\nclass Node:"))
+    text = operator.inventory.read_text()
+    operator.inventory.write_text(text.replace("[hosts]", "host_lost_seconds = 20\n[hosts]"))
+    assert operator.deploy().count("host_lost_seconds; restart the service") == 6
     clusters = [operator.create(is_multi_region=number % 5 != 4) for number in range(50)]
     for number, routes in enumerate(clusters):
         run(routes[-1], f"CREATE TABLE mark AS SELECT {number}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import random
 import threading
@@ -37,6 +38,19 @@ def test_a_cluster_wakes_without_any_one_region(tmp_path: Path) -> None:
         with fleet.frozen(1):
             assert fleet.run(0, pair[0], "SELECT count(*) FROM t") == [(3,)]
         until(lambda: fleet.client().get_cluster(identifier=pair[0]["identifier"])["status"] == "IDLE")
+
+
+def test_a_member_that_restarts_with_its_host_wakes_the_others(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4, idle_seconds=1) as fleet:
+        cluster = fleet.client().create_cluster()
+        [number] = fleet.hosts_of(cluster["identifier"]) - fleet.hosts_of("system")  # nothing else runs there
+        with contextlib.closing(fleet.connect(number, cluster)) as connection:
+            connection.execute("BEGIN")
+            fleet.kill(number)
+        fleet.sleep()
+        fleet.start(number)
+        with fleet.connect(number, cluster) as connection:
+            connection.execute("CREATE TABLE t ()")
 
 
 def test_lost_and_drained_hosts_are_replaced_under_writes(tmp_path: Path) -> None:
