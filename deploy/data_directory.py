@@ -33,6 +33,7 @@ ASIDE_NAME = "old"
 DEMO_PREFIX = "boreal-demo-"
 """Begins the name of the temporary data directory of `boreal demo`."""
 
+VERIFY_PREFIX = "boreal-verify-"
 SCRATCH_PREFIX = "range-copies-"
 """Begins the name of a subdirectory in which a backup or a verification keeps copies, and which it locks."""
 _UNLOCKED_SECONDS = 5.0
@@ -96,7 +97,9 @@ def make_private(directory: Path) -> None:
 def refuse_unfinished(directory: Path) -> None:
     """Raise UnfinishedDirectory if a restore into the directory has not completed."""
     if (directory / RESTORING_NAME).exists():
-        raise UnfinishedDirectory(f"the restore into {directory} did not complete: run `boreal restore` again")
+        raise UnfinishedDirectory(
+            f"the restore into {directory} did not complete: run `boreal restore` again, or `boreal branch`"
+        )
 
 
 def refuse_other_role(directory: Path, kind: str) -> None:

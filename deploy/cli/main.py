@@ -27,6 +27,7 @@ from deploy import config as configuration
 from deploy.admin.api import NoNode, fetch_node_state, keep_awake
 from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, open_backup, restore
+from deploy.cli.branch import branch
 from deploy.cli.cluster import cert, cluster, member, storage, token
 from deploy.cli.debug import debug
 from deploy.cli.discovery import admin_directory, running_directory
@@ -67,7 +68,7 @@ Prepare = Callable[["Node"], Awaitable[str]]
 
 SECTIONS = {
     "Run a database": ("demo", "start", "drain", "cluster"),
-    "Work with data": ("sql", "history", "undo", "export", "mcp"),
+    "Work with data": ("sql", "history", "undo", "branch", "export", "mcp"),
     "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
     "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
     "Run serverless clusters": ("serve", "service", "fleet"),
@@ -338,14 +339,13 @@ def verify(
         raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
     directory = Path(data_directory)
     report: Report | RangesReport
-    with errors_as_json(as_json, {"ok": False}):
+    with errors_as_json(as_json, {"ok": False}), exit_on_sigterm():
         unlock_for_command(directory)
         if cluster:
             from deploy.backup.verify_cluster import verify_cluster
 
             target = open_backup(address, key=key).with_kms_keys() if address else None
-            with exit_on_sigterm():
-                report = verify_cluster(directory, target, checks_tables=tables, progress=partial(click.echo, err=True))
+            report = verify_cluster(directory, target, checks_tables=tables, progress=partial(click.echo, err=True))
         elif is_storage_node(directory):
             report = verify_storage_node(directory)
         else:
@@ -453,8 +453,8 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
 
 
 for _command in (
-    access_key, backup, restore, cert, cluster, debug, export, history, hosts, key_commands, mcp, member, storage,
-    serve, fleet, service, sql, token, undo, usage,
+    access_key, backup, branch, restore, cert, cluster, debug, export, history, hosts, key_commands, mcp, member,
+    storage, serve, fleet, service, sql, token, undo, usage,
 ):  # fmt: skip
     main.add_command(_command)
 report_errors(main)
