@@ -30,10 +30,11 @@ class Route(NamedTuple):
 
     name: str
     dsn: str
+    region: str
 
 
 class Load:
-    """Runs until `stop`. Half of the clients prefer the first route and half the last, and all can fail over."""
+    """Runs until `stop`. Half of the clients prefer the first route and half the last."""
 
     def __init__(self, routes: list[Route], locust_dsn: str, log: Path) -> None:
         self.recorder = Recorder()
@@ -53,9 +54,11 @@ class Load:
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as group:
             for routes in (self._routes, self._routes[::-1]):
-                for kind, pause_seconds in ((PulseClient, 0.1), (KeyedClient, 0.3)):
+                # A pulse stays in its region, or its pauses would include timeouts on the hosts of a lost one.
+                near = [each for each in routes if each.region == routes[0].region]
+                for kind, own, pause_seconds in ((PulseClient, near, 0.1), (KeyedClient, routes, 0.3)):
                     name, opener = f"{kind.__name__} of {routes[0].name}", PsycopgSession.open
-                    client = kind(name, routes, opener, self.recorder, pause_seconds, Random(), lambda: self._is_going)
+                    client = kind(name, own, opener, self.recorder, pause_seconds, Random(), lambda: self._is_going)
                     client.keys = self._keys
                     group.create_task(client.run())
 

@@ -109,7 +109,8 @@ class Operator:
         token = self.client(region).generate_db_connect_admin_auth_token(endpoint, region, 7200)
         dsn = f"host={endpoint} user=admin dbname=postgres password={token} sslmode=verify-full"
         return [
-            Route(name, f"{dsn} sslrootcert={self.kept}/ca.pem hostaddr={ADDRESSES[name]}") for name in REGIONS[region]
+            Route(name, f"{dsn} sslrootcert={self.kept}/ca.pem hostaddr={ADDRESSES[name]}", region)
+            for name in REGIONS[region]
         ]
 
     def processes(self) -> list[str]:
