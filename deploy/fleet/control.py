@@ -99,13 +99,15 @@ class Control:
         Raises:
             Unavailable: The system cluster has no quorum or is too busy. The change may have been committed.
         """
-        deadline = time.monotonic() + TRANSACTION_SECONDS_MAX
+        deadline, is_retry = time.monotonic() + TRANSACTION_SECONDS_MAX, False
         async with self._writing:
             while time.monotonic() < deadline:
-                await self.refresh()
+                if not is_retry:  # a conflict brings the copy up to date, and much sooner
+                    await self.refresh()
                 self._base = self.state.version
                 with contextlib.suppress(Conflict):
                     return await work()
+                is_retry = True
                 await asyncio.sleep(random.uniform(0, _PAUSE_SECONDS))
         raise Unavailable("too many changes are waiting for the fleet's system cluster")
 
@@ -113,7 +115,9 @@ class Control:
         """Commit the changes of the function that `transact` is running, and apply them to the copy."""
         if changes:
             host, rows = self._server, self.state.encode(self._base + 1, changes)
-            if not (await self._links.call(host, _COMMIT, (self._base, rows)))[0]:
+            is_committed, version = await self._links.call(host, _COMMIT, (self._base, rows))
+            if not is_committed:
+                await self._fetch(host, version)
                 raise Conflict
             await self._apply(rows)
 
@@ -162,6 +166,8 @@ class Control:
             work = self._sql_threads.submit(_run_sql, self._system_data, seed, *request, self.state.version)
             return asyncio.wait_for(asyncio.wrap_future(work), SQL_SECONDS_MAX)
 
+        if request[1] and request[0] < self.state.version:
+            return False, self.state.version
         try:
             is_committed, rows = await run([])
         except _NotSeeded:
