@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -34,30 +35,31 @@ def init(config_file: Path | None) -> None:
 
     Run this once, on one host. The others need a copy of the file fleet.key and the setting fleet_seeds.
     """
+    from deploy.fleet.identity import found
+
     settings = _settings(config_file)
     if settings.fleet_key_file.exists():
         raise CommandError(
             f"{settings.fleet_key_file} exists, so this host already belongs to a fleet",
             "Start it with `boreal serve`.",
         )
-    _found(settings)
+    _run_stopped(found, settings)
     click.echo(f"created a fleet; copy {settings.fleet_key_file} into the data directory of each other host")
 
 
 @fleet.command()
 @_config
-@click.confirmation_option(prompt="API calls that this host has missed will be lost. Continue?")
+@click.confirmation_option(
+    prompt="Are all remaining hosts running? Changes that only other hosts know will be lost. Continue?"
+)
 def recover(config_file: Path | None) -> None:
     """Replace a system cluster that has lost two members for good. This host's service must be stopped.
 
-    The new system cluster starts from this host's copy of the fleet's state. Run this on one host only.
+    The new system cluster starts from the newest state that a running host has. Run this on one host only.
     """
-    from deploy.fleet.identity import read_host
+    from deploy.fleet import recovery
 
-    settings = _settings(config_file)
-    read_host(settings.directory)
-    settings.read_fleet_key()
-    _found(settings)
+    _run_stopped(recovery.recover, _settings(config_file))
     click.echo("start this host's service, and drain the lost hosts with `boreal fleet drain`")
 
 
@@ -130,12 +132,11 @@ def _settings(config_file: Path | None) -> ServiceSettings:
     return settings
 
 
-def _found(settings: ServiceSettings) -> None:
+def _run_stopped(work: Callable[[ServiceSettings], Coroutine[None, None, None]], settings: ServiceSettings) -> None:
     import asyncio
 
-    from deploy.fleet.identity import found
     from deploy.service.server import prepare_directory
 
     prepare_directory(settings)
     with lock(settings.directory):
-        asyncio.run(found(settings))
+        asyncio.run(work(settings))

@@ -12,8 +12,9 @@ import asyncio
 import contextlib
 import random
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 from pathlib import Path
 from typing import TypeVar
 
@@ -31,6 +32,7 @@ REFRESH_SECONDS_MAX = 10.0
 """How long a host looks for a member of the system cluster that has a quorum."""
 SQL_SECONDS_MAX = 15.0
 TRANSACTION_SECONDS_MAX = 40.0
+TURN_SECONDS_MAX = 2.0
 SPREAD_SECONDS_MAX = 6.0
 """How long a change waits for the other hosts. It exceeds the time after which a silent host is disconnected."""
 _PAUSE_SECONDS = 0.1
@@ -39,6 +41,7 @@ _COMMIT = Kind[tuple[int, list[Row]], tuple[bool, int]]("commit")
 """(base version, rows) gives (whether they were committed, the current version). Without rows it only reads."""
 _ROWS = Kind[tuple[int, str], list[Row]]("rows")
 
+_base: ContextVar[int] = ContextVar("base")
 Result = TypeVar("Result")
 
 
@@ -69,7 +72,6 @@ class Control:
         self._sql_threads = ThreadPoolExecutor(4)
         self._applying, self._writing = asyncio.Lock(), asyncio.Lock()
         self._server = links.name
-        self._base = 0
         links.serve(_COMMIT, self._serve_commit)
         links.serve(_ROWS, lambda cursor: state.rows_after(*cursor))
         links.on_change.append(tasks.repeat("copy the fleet's state", self._follow))
@@ -100,22 +102,31 @@ class Control:
             Unavailable: The system cluster has no quorum or is too busy. The change may have been committed.
         """
         deadline, is_retry = time.monotonic() + TRANSACTION_SECONDS_MAX, False
-        async with self._writing:
+        async with self._turn():
             while time.monotonic() < deadline:
                 if not is_retry:  # a conflict brings the copy up to date, and much sooner
                     await self.refresh()
-                self._base = self.state.version
+                _base.set(self.state.version)
                 with contextlib.suppress(Conflict):
                     return await work()
                 is_retry = True
                 await asyncio.sleep(random.uniform(0, _PAUSE_SECONDS))
         raise Unavailable("too many changes are waiting for the fleet's system cluster")
 
+    @contextlib.asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Keep this host's transactions from conflicting, but let none that waits for a KMS delay the others."""
+        await self._writing.acquire()
+        with contextlib.ExitStack() as turn:
+            turn.callback(self._writing.release)
+            turn.callback(asyncio.get_running_loop().call_later(TURN_SECONDS_MAX, turn.close).cancel)
+            yield
+
     async def commit(self, changes: Changes) -> None:
         """Commit the changes of the function that `transact` is running, and apply them to the copy."""
         if changes:
-            host, rows = self._server, self.state.encode(self._base + 1, changes)
-            is_committed, version = await self._links.call(host, _COMMIT, (self._base, rows))
+            host, rows = self._server, self.state.encode(_base.get() + 1, changes)
+            is_committed, version = await self._links.call(host, _COMMIT, (_base.get(), rows))
             if not is_committed:
                 await self._fetch(host, version)
                 raise Conflict

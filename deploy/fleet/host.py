@@ -17,7 +17,7 @@ from deploy.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatu
 from deploy.fleet.control import Control
 from deploy.fleet.growth import Growth
 from deploy.fleet.identity import LINK, RELAY, host_contexts, own_host
-from deploy.fleet.links import Links, Presence, Unavailable
+from deploy.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.fleet.loads import Loads
 from deploy.fleet.nodes import LocalNodes, adoption
 from deploy.fleet.port import FleetPort
@@ -39,6 +39,7 @@ logger = logging.getLogger(__name__)
 PUBLISH_SECONDS = 1.0
 CATCH_UP_SECONDS_MAX = 3.0
 """How long a host that restarts looks for revocations that it has missed before it serves clients."""
+JOIN_WARNING_SECONDS = 15.0
 _LISTED_MAX = 3
 _WARNINGS = Kind[bool, list[str]]("warnings")
 _IS_READY = Kind[bool, bool]("is ready")
@@ -79,7 +80,7 @@ class FleetHost:
         own = self._own = own_host(settings)
         contexts, tasks = host_contexts(settings.directory, key), Tasks()
         self._tasks = tasks
-        shared = f"domain {settings.domain} and profile {settings.profile}"
+        shared = shared_settings(settings)
         links = self._links = Links(Presence(own.name, (own.address, own.port), shared, state.version), contexts, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
@@ -112,7 +113,8 @@ class FleetHost:
             return name in state.hosts and links.present[name].applied_version >= newest
 
         await links.wait_until(lambda: len(links.present) >= min(len(state.hosts), 2), CATCH_UP_SECONDS_MAX)
-        while not await links.wait_until(is_current, CATCH_UP_SECONDS_MAX) and name not in state.hosts:
+        seconds_max = CATCH_UP_SECONDS_MAX if name in state.hosts else JOIN_WARNING_SECONDS
+        while not await links.wait_until(is_current, seconds_max) and name not in state.hosts:
             reason = "its system cluster has not answered" if len(links.present) > 1 else links.problem
             logger.warning("waiting to join the fleet: %s", reason or "no seed has answered")
 
@@ -120,7 +122,7 @@ class FleetHost:
             member_count = sum(node.state == "member" for node in state.placements[SYSTEM].nodes)
             return sum(map(links.is_up, state.hosts)) >= self._host_count and member_count >= MEMBERS
 
-        while self._host_count and not await links.wait_until(is_complete, 10 * CATCH_UP_SECONDS_MAX):
+        while self._host_count and not await links.wait_until(is_complete, 2 * JOIN_WARNING_SECONDS):
             logger.warning("waiting for the other hosts, of which %d are connected", len(links.present) - 1)
 
     def check_adoption(self, cluster: Cluster) -> None:
@@ -143,9 +145,7 @@ class FleetHost:
         self._state.close()
 
     def _connect(self) -> None:
-        seeds = [seed.rpartition(":") for seed in self._settings.fleet_seeds]
-        addresses = {(address.strip("[]"), int(port)) for address, _, port in seeds}
-        self._links.connect_to(addresses | {(host.address, host.port) for host in self._state.hosts.values()})
+        self._links.connect_to(known_addresses(self._settings, self._state))
         self._publish_soon()
         if self._regions != self.calls.regions:
             self._regions = self.calls.regions
@@ -160,6 +160,7 @@ class FleetHost:
         return changes
 
     async def _publish(self) -> None:
+        self._links.announce(failing=self._nodes.failing(self._maintenance.damaged))
         self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
         if self._state.version:
             await self._control.change(self._changes)
@@ -223,7 +224,10 @@ class FleetHost:
             problems.append(str(error))
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
         hosts = await asyncio.gather(*map(self._host_status, ordered))
-        problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state != "up"]
+        problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
+        for name, presence in links.present.items():
+            if failing := sorted(presence.failing):
+                problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
         degraded, moving, outdated = [], [], []
@@ -231,7 +235,7 @@ class FleetHost:
         for key, placement in state.placements.items():
             if key != SYSTEM and not state.clusters[key].takes_clients:
                 continue
-            if sum(node.state == "member" and links.is_up(node.host) for node in placement.nodes) < len(
+            if sum(node.state == "member" and links.can_run(node.host, placement) for node in placement.nodes) < len(
                 placement.slots
             ):
                 degraded.append(key)

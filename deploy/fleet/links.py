@@ -11,7 +11,9 @@ from typing import Any, TypeVar
 import msgspec
 
 from deploy.fleet.identity import LINK
+from deploy.fleet.state import Placement, State
 from deploy.fleet.tasks import EXPECTED, Tasks
+from deploy.service.settings import ServiceSettings
 from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.remote.channel import Channel, Endpoint, Kind, Reply
@@ -42,6 +44,7 @@ class Presence(msgspec.Struct, frozen=True):
         shared_settings: The settings that must be the same on all hosts.
         version, applied_version: That of its copy of the state, and that which its records and access keys reflect.
         demanded: The placements whose nodes must all run, because one on this host has demand.
+        failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
         hears: The hosts that it is connected to.
         free_bytes: Its free disk space, rounded down to a power of two so that it rarely changes.
     """
@@ -55,6 +58,7 @@ class Presence(msgspec.Struct, frozen=True):
     hears: frozenset[str] = frozenset()
     free_bytes: int = FREE_BYTES_MIN
     is_stopping: bool = False
+    failing: frozenset[str] = frozenset()
 
     @property
     def has_space(self) -> bool:
@@ -90,6 +94,10 @@ class Links:
     def is_up(self, name: str) -> bool:
         """Check whether a host is connected and is not stopping."""
         return name in self.present and not self.present[name].is_stopping
+
+    def can_run(self, name: str, placement: Placement) -> bool:
+        """Check whether a host is up, and its member of a placement is not known to fail."""
+        return self.is_up(name) and placement.key not in self.present[name].failing
 
     def announce(self, **fields: Any) -> None:
         """Change this host's presence."""
@@ -201,6 +209,18 @@ class Links:
         self._changed = asyncio.Event()
         for callback in self.on_change:
             callback()
+
+
+def shared_settings(settings: ServiceSettings) -> str:
+    """Return `Presence.shared_settings`."""
+    return f"domain {settings.domain} and profile {settings.profile}"
+
+
+def known_addresses(settings: ServiceSettings, state: State) -> set[Address]:
+    """Return the addresses of the seeds and of all hosts."""
+    seeds = [seed.rpartition(":") for seed in settings.fleet_seeds]
+    addresses = {(address.strip("[]"), int(port)) for address, _, port in seeds}
+    return addresses | {(host.address, host.port) for host in state.hosts.values()}
 
 
 def open_endpoint(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> Endpoint:

@@ -91,6 +91,7 @@ def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) 
         if hosts:
             seed, directory = f"{ADDRESS}:{hosts[0].fleet_port}", str(settings.directory / "hosts" / zone)
             host = replace(host, data_directory=directory, fleet_seeds=(seed,), pg_port=0, api_port=0)
+            host = replace(host, log_level="warning" if host.log_level == "info" else host.log_level)
         if (host.directory / HOST_FILE_NAME).exists():
             host = replace(host, fleet_port=read_host(host.directory).port)
         hosts.append(host)

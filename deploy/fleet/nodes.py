@@ -86,6 +86,7 @@ class LocalNodes:
             self._identifiers.setdefault(record.placement, set()).add(record.identifier)
         self._stale = {*self._state.placements, *self._identifiers} - {""}
         self._are_keys_stale = True
+        self._unapplied: set[str] = set()
         self._wake = tasks.repeat("update this host's clusters", self._apply)
         control.on_rows.append(self._on_rows)
         links.on_change.append(self._hold)
@@ -101,6 +102,12 @@ class LocalNodes:
             if record and record.membership and record.membership.own.host.startswith(f"{server_name}@"):
                 return identifier
         return None
+
+    def failing(self, damaged: set[str]) -> frozenset[str]:
+        """Return `Presence.failing`, given the identifiers of the nodes whose files are damaged."""
+        records = filter(None, map(self._store.get, self._supervisor.failing | damaged))
+        members = [each for each in records if each.membership is not None and each.membership.is_member]
+        return frozenset(self._unapplied.union(each.placement for each in members))
 
     def add_unplaced(self, identifier: str) -> None:
         """Include a new local cluster in `contributions`."""
@@ -169,13 +176,16 @@ class LocalNodes:
             self._stale.remove(key)
             try:
                 await self._apply_placement(key)
+                self._unapplied.discard(key)
             except Exception as error:  # on a full disk, a later deletion makes room
                 self._stale.add(key)
+                self._unapplied.add(key)
                 failure = error
             self._hold()
+        if not self._are_keys_stale:
+            self._links.announce(applied_version=version)
         if failure is not None:
             raise failure
-        self._links.announce(applied_version=version)
 
     async def _apply_placement(self, key: str) -> None:
         state, store = self._state, self._store
@@ -188,6 +198,10 @@ class LocalNodes:
         for identifier in list(present):
             old, new = store.get(identifier), wanted.get(identifier)
             if old is not None and (new is None or _address(old) != _address(new)):
+                if placement is not None and _is_unknown(old, placement):
+                    raise FileExistsError(
+                        f"the recovered fleet does not know the member in {store.directory(identifier)}"
+                    )
                 async with store.lock(identifier):
                     await self._lifecycle.discard(identifier)
                 present.remove(identifier)
@@ -217,7 +231,12 @@ class LocalNodes:
             await self._store.save(new)
             await self._supervisor.restart(new.identifier)  # it runs as a single node
         else:
-            await self._store.save(new)
+            try:
+                await self._store.save(new)
+            except OSError:
+                if old is not None and old.policy != new.policy:  # it must not admit clients under the old one
+                    await self._supervisor.remove(new.identifier)
+                raise
         self._lifecycle.follow(old, new)
 
     def _record(self, placement: Placement, node: Node) -> Cluster:
@@ -237,6 +256,12 @@ class LocalNodes:
         )
         status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())
+
+
+def _is_unknown(record: Cluster, placement: Placement) -> bool:
+    """Check whether a member was added after this state of its placement, so that it may have the only current data."""
+    own = record.membership
+    return own is not None and own.is_member and own.journal == placement.journal and own.number > placement.last_number
 
 
 def _address(record: Cluster) -> MemberSetting | None:

@@ -66,11 +66,11 @@ def choose(placement: Placement, capacity: Capacity) -> list[Host]:
 
 def with_node(placement: Placement, host: str, slot: Slot, *, is_founder: bool = False) -> Placement:
     """Add a founding member or a joining node."""
-    number = placement.last_number % _NUMBER_MAX + 1
-    while any(node.number == number for node in placement.nodes):
-        number = number % _NUMBER_MAX + 1
-    node = Node(number, host, slot, "member" if is_founder else "joining", is_founder)
-    return replace(placement, nodes=(*placement.nodes, node), last_number=number)
+    count = placement.last_number
+    while any(node.number == count % _NUMBER_MAX + 1 for node in placement.nodes):
+        count += 1
+    node = Node(count % _NUMBER_MAX + 1, host, slot, "member" if is_founder else "joining", is_founder)
+    return replace(placement, nodes=(*placement.nodes, node), last_number=count + 1)
 
 
 def plan(placement: Placement, capacity: Capacity) -> Placement:

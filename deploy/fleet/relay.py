@@ -130,6 +130,9 @@ class Relay:
             if node.slot.role == "full" or self._loads.of(node).is_ready
         ]
 
+        placement = self._state.placements[cluster.placement]
+        nodes = [node for node in nodes if self._links.can_run(node.host, placement)] or nodes
+
         def rank(node: Node) -> tuple[bool, float]:
             load = self._loads.of(node)
             if self._is_preferred(node, nodes):

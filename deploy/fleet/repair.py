@@ -2,7 +2,7 @@
 
     plan ─▶ joining ──add, catch up, promote──▶ member          plan ─▶ leaving ──remove──▶ gone, and its files erased
 
-Each placement is the task of its *steward*: the first host that is up and has a full member of it. Two hosts may both
+Each placement is the task of its *steward*: the first host that has a working full member of it. Two hosts may both
 believe that they are. That is safe, because plans are transactions, and each step can be repeated.
 """
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import Counter
 from functools import partial
 from typing import Literal
 
@@ -23,7 +24,7 @@ from deploy.fleet.nodes import RETIRE, member_setting
 from deploy.fleet.placement import Capacity, plan
 from deploy.fleet.state import Changes, Node, Placement
 from deploy.fleet.tasks import Tasks, log_failure
-from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore
+from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore, Failure
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
 from journal.remote.channel import Kind
@@ -36,6 +37,9 @@ CHECK_SECONDS = 0.5
 STEP_SECONDS_MAX = 30.0
 """After this time a step makes way for other placements. A member that is catching up continues later."""
 PAUSE_SECONDS = 5.0
+WAKE_PERIOD_SECONDS = 600.0
+CATCH_UPS_MAX = 3
+"""How often in each such period a cluster is woken for a member that lags."""
 _POLL_SECONDS = 0.1
 _ORDER = Kind[tuple[str, str, MemberOrder], bool]("member order")
 
@@ -46,6 +50,7 @@ class Repair:
     Attributes:
         lost: The hosts that no host has heard for `host_lost_seconds`.
         is_paused: A third of the hosts are silent, which suggests a fault of the network or of a whole region.
+            No member is replaced then, except at an operator's request.
     """
 
     def __init__(
@@ -70,21 +75,30 @@ class Repair:
         self._running: set[str] = set()
         self._tried_at: dict[str, float] = {}
         self._settled: object = None
+        self._period: object = None
+        self._wake_counts: Counter[str] = Counter()
+        self._failing_since: dict[tuple[str, str], float] = {}  # by host and placement
+        self._broken: set[tuple[str, str]] = set()  # those that have failed for `host_lost_seconds`
         links.serve(_ORDER, self._serve_order)
         tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
 
     def steward(self, placement: Placement) -> Node | None:
         """Return this host's member of a placement if this host is its steward."""
         nodes = [node for node in placement.nodes if node.slot.role == "full" and node.state == "member"]
-        first = next((node for node in nodes if self._links.is_up(node.host)), None)
+        up = [node for node in nodes if self._links.is_up(node.host)]
+        first = min(up, key=lambda node: not self._links.can_run(node.host, placement), default=None)
         return first if first is not None and first.host == self._links.name else None
 
     def forgotten(self) -> Changes:
-        """Return the deletions of the hosts that are gone and have no nodes. One that returns registers again."""
-        gone = Capacity.of(self._state, self._links, self.lost).unwanted & self._silent_since.keys()
-        return {
-            ("host", name): None for name in gone if name in self._state.hosts and not self._state.node_counts[name]
-        }
+        """Return the changes for hosts that are gone: their unreplicated copies fail, and empty hosts are deleted."""
+        state = self._state
+        gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
+        changes: Changes = {("host", name): None for name in gone if not state.node_counts[name]}
+        for cluster in state.clusters.values() if gone else ():
+            if cluster.status == "CREATING" and state.placements[cluster.placement].nodes[0].host in gone:
+                failure = Failure("INTERNAL_ERROR", "the host that was making the copy has been lost")
+                changes["cluster", cluster.identifier] = replace(cluster, status="FAILED", failure=failure)
+        return changes
 
     def _observe(self, now: float) -> None:
         hosts, present = self._state.hosts, self._links.present
@@ -95,13 +109,19 @@ class Repair:
         earlier = {} if self.is_paused else self._silent_since
         self._silent_since = {name: earlier.get(name, now) for name in hosts.keys() - heard}
         self.lost = frozenset(name for name, since in self._silent_since.items() if now - since > self._lost_seconds)
+        failing = [(name, key) for name, each in present.items() for key in each.failing]
+        self._failing_since = {each: now if self.is_paused else self._failing_since.get(each, now) for each in failing}
+        self._broken = {each for each, since in self._failing_since.items() if now - since > self._lost_seconds}
 
     async def _check(self) -> None:
         now, links = time.monotonic(), self._links
         self._observe(now)
         capacity, own = Capacity.of(self._state, links, self.lost), links.present[links.name]
-        inputs = (own, capacity.open, capacity.unwanted, set(filter(links.is_up, links.present)), self.is_paused)
-        if inputs == self._settled or self.is_paused or own.is_stopping:
+        period = (now // WAKE_PERIOD_SECONDS, set(filter(links.is_up, links.present)), set(self._failing_since))
+        if period != self._period:
+            self._period, self._wake_counts = period, Counter()
+        inputs = (own, capacity.open, capacity.unwanted, period, self._broken)
+        if inputs == self._settled or own.is_stopping:
             return
         due = [key for key, each in self._state.placements.items() if self._is_due(each, capacity)]
         self._settled = None if due else inputs
@@ -116,9 +136,9 @@ class Repair:
         if self.steward(placement) is not None:
             if (status := self._status(placement)) == "FAILED":
                 return False
-            if status == "CREATING" or self._next(plan(placement, capacity)) or self._new_release(placement):
+            if status == "CREATING" or self._next(self._planned(placement, capacity)) or self._new_release(placement):
                 return True
-        return self._ahead(placement) is not None
+        return self._to_wake(placement) is not None
 
     def _status(self, placement: Placement) -> str:
         return "ACTIVE" if placement.key == SYSTEM else self._state.clusters[placement.key].status
@@ -130,29 +150,43 @@ class Repair:
         return next(iter(leaving + joining), None)
 
     def _is_reachable(self, placement: Placement) -> bool:
-        return all(self._links.is_up(node.host) for node in placement.nodes)
+        return all(self._links.can_run(node.host, placement) for node in placement.nodes)
 
     def _new_release(self, placement: Placement) -> str:
         """Return the release that all its hosts have, if its members have not run it. Formats last for two releases."""
         release, *others = {self._state.hosts[node.host].release for node in placement.nodes}
         return release if release != placement.release and not others and self._is_reachable(placement) else ""
 
-    def _ahead(self, placement: Placement) -> Node | None:
-        """Return this host's member if it sleeps with commits that another one lacks and can now get."""
-        supervisor = self._supervisor
-        for node in placement.nodes:
-            is_asleep = node.host == self._links.name and node.identifier not in supervisor.demanded
-            if is_asleep and supervisor.has_lagging_peers(node.identifier) and self._is_reachable(placement):
-                return node
-        return None
+    def _to_wake(self, placement: Placement) -> Node | None:
+        """Return this host's member if it should run although it has no client.
+
+        It may have commits that another member lacks and can now get, or have to take over the jobs of one that is
+        down, or have to show whether it still fails. None of that need succeed, so the attempts are limited.
+        """
+        supervisor, count = self._supervisor, self._wake_counts[placement.key]
+        node = next((each for each in placement.nodes if each.host == self._links.name), None)
+        if node is None or node.identifier in supervisor.demanded:
+            return None
+        if self._is_reachable(placement):
+            return node if count < CATCH_UPS_MAX and supervisor.has_lagging_peers(node.identifier) else None
+        takes_over = self.steward(placement) is not None and supervisor.has_jobs(node.identifier)
+        return node if not count and (takes_over or node.identifier in supervisor.failing) else None
+
+    def _planned(self, placement: Placement, capacity: Capacity) -> Placement:
+        broken = [node.host for node in placement.nodes if (node.host, placement.key) in self._broken]
+        # If several members fail, the cause is probably not in their files.
+        return plan(
+            placement, Capacity.of(self._state, self._links, [*self.lost, *broken]) if len(broken) == 1 else capacity
+        )
 
     async def _work(self, key: str) -> None:
         try:
             placement = self._state.placements.get(key)
-            node = (self.steward(placement) or self._ahead(placement)) if placement is not None else None
+            node = (self.steward(placement) or self._to_wake(placement)) if placement is not None else None
             if node is None or (record := self._store.get(node.identifier)) is None or record.status == "CREATING":
                 return
             self._tried_at[key] = time.monotonic()
+            self._wake_counts[key] += 1
             if record.status == "ACTIVE":
                 async with self._supervisor.awake(node.identifier):
                     while await self._step(key):
@@ -168,7 +202,7 @@ class Repair:
         """Take one step if this host is the steward, and return whether it did."""
         await self._control.change(partial(self._plan, key))
         placement = self._state.placements.get(key)
-        if placement is None or self.steward(placement) is None or self.is_paused:
+        if placement is None or self.steward(placement) is None:
             return False
         if (node := self._next(placement)) is None:
             if not (release := self._new_release(placement)):
@@ -198,9 +232,9 @@ class Repair:
 
     def _plan(self, key: str) -> Changes:
         placement = self._state.placements.get(key)
-        if placement is None or self.steward(placement) is None or self.is_paused:
+        if placement is None or self.steward(placement) is None:
             return {}
-        planned = plan(placement, Capacity.of(self._state, self._links, self.lost))
+        planned = self._planned(placement, Capacity.of(self._state, self._links, self.lost))
         return {("placement", key): planned} if planned != placement else {}
 
     def _conclude_copy(self, key: str) -> Changes:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import sqlite3
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -130,6 +131,7 @@ class State:
 
     def __init__(self, directory: Path, fleet_key: bytes) -> None:
         self.version = 0
+        self._directory = directory
         self.hosts: dict[str, Host] = {}
         self.clusters: dict[str, Cluster] = {}
         self.placements: dict[str, Placement] = {}
@@ -185,6 +187,9 @@ class State:
         return [Row(*each) for each in self._file.execute(query, (version, key, count_max))]
 
     def _write(self, rows: Sequence[Row], generation: int) -> None:
+        if (earlier := self.version >> GENERATION_SHIFT) not in (0, generation):  # it may know more than the recovery
+            with contextlib.closing(sqlite3.connect(self._directory / f"{FILE_NAME}.{earlier}")) as kept:
+                self._file.backup(kept)
         with self._file:
             self._file.execute("DELETE FROM records WHERE version < ?", (generation << GENERATION_SHIFT,))
             self._file.executemany("REPLACE INTO records VALUES (?, ?, ?)", rows)

@@ -394,6 +394,13 @@ class SqlPart(ABC):
     def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number
         """Renew the lease on this node's number. Raise LeaseLost if it has been revoked."""
 
+    @property
+    def has_jobs(self) -> bool:
+        """Check whether the cluster has a webhook or an unfinished job, whichever node is in charge of them."""
+        services = self.services
+        has_webhook = any(slot.is_active_webhook for slot in services.slots.all())
+        return has_webhook or any(not job.is_over for job, _ in services.index_builds.jobs())
+
     def work_due_seconds(self, idle_since: float = 0.0) -> float:
         """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will.
 

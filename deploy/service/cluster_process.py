@@ -51,7 +51,7 @@ from deploy.service.channel import (
 from deploy.service.idle_sessions import IdleSessions
 from deploy.service.node_load import LoadMeter
 from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
-from deploy.service.wake_file import write_lag, write_position, write_wake_time
+from deploy.service.wake_file import write_jobs, write_lag, write_position, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
 from journal.errors import BorealError
@@ -72,6 +72,8 @@ LOCK_SECONDS_MAX = 5.0
 """How long to wait for a killed predecessor to release the data directory."""
 PAUSED_SECONDS_MAX = 30.0
 """The interval at which a paused node runs its timers and signal handlers, and sends a heartbeat."""
+TAKEOVER_SECONDS = 8.0
+"""How long a member with jobs keeps its demand. A new leader lets no node run them until old leases have ended."""
 OOM_SCORE_ADJUSTMENT = 500
 
 
@@ -132,7 +134,7 @@ class _ClusterProcess:
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
-        self._idle_until = self._active_at = 0.0
+        self._idle_until = self._active_at = self._demanded_at = 0.0
         self._sessions = IdleSessions(node, self._take_demand)
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
@@ -157,7 +159,7 @@ class _ClusterProcess:
             BorealError: The node has failed.
         """
         node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
-        self._login_at = time.monotonic()
+        self._login_at = self._demanded_at = time.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
         self._has_started = True
         loop.add_signal_handler(signal.SIGTERM, self._stop)
@@ -200,15 +202,25 @@ class _ClusterProcess:
             raise node.fatal
         if self._receiving.done():
             self._receiving.result()  # raises the error that ended the task, if there was one
+        self._note_jobs()
         # A transaction that commits during the drain may leave work behind, and members may lack the last commits.
         if self._demand != "none" and (self._sessions or self._has_peers):
             return 0.0
         return self._due_seconds()
 
+    @property
+    def _has_jobs(self) -> bool:
+        return self._has_peers and self._node.sql is not None and self._node.sql.has_jobs
+
+    def _note_jobs(self) -> None:
+        if self._has_peers:
+            write_jobs(Path(self._node.config.node.data_directory).parent, has_jobs=self._has_jobs)
+
     def _take_demand(self) -> None:
         if self._demand in ("starting", "active"):
             return
         self._idle_until = time.monotonic() + self._linger_seconds
+        self._demanded_at = time.monotonic()
         self._node.hasten_election()
         if self._transition is not None:
             self._transition.cancel()
@@ -254,6 +266,7 @@ class _ClusterProcess:
 
     async def _pause(self) -> None:
         node = self._node
+        self._note_jobs()
         node.loop_waiting.stop()
         self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         node.replica.consensus.awaken()
@@ -289,6 +302,7 @@ class _ClusterProcess:
             self._active_at, self._idle_until = now, now + self._idle_seconds
         # A short gap between two statements must not let another cluster evict this one.
         is_in_use = self._node.has_sessions and now <= self._active_at + self._linger_seconds
+        is_in_use |= self._demand == "active" and now < self._demanded_at + TAKEOVER_SECONDS and self._has_jobs
         if is_in_use or self._demand == "starting" or self._due_seconds() <= self._linger_seconds:
             self._take_demand()
             return None

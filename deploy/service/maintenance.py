@@ -30,6 +30,7 @@ FOLDER_NAME = "maintenance"
 """The results are in a folder of their own, because a change of the cluster's directory would end the status IDLE."""
 CHECK_SECONDS_MAX = 600.0
 COMMAND_SECONDS_MAX = 12 * 3600.0
+RETRY_SECONDS = 3600
 STOP_SECONDS_MAX = 2.0
 MESSAGE_LENGTH_MAX = 1000
 _POLL_SECONDS = 0.05
@@ -73,6 +74,11 @@ class Maintenance:
             if errors
         ]
 
+    @property
+    def damaged(self) -> set[str]:
+        """Return the identifiers of the nodes whose latest verification has found a fault."""
+        return set(self._errors["verification"])
+
     async def run(self) -> None:
         """Work until the task is canceled."""
         settings = self._settings
@@ -84,7 +90,6 @@ class Maintenance:
 
     async def _repeat(self, kind: str, seconds: float, work: Callable[[Cluster, Outcome], Awaitable[Outcome]]) -> None:
         while seconds:
-            await asyncio.sleep(min(seconds / 10, CHECK_SECONDS_MAX))
             errors = {}
             for identifier in [each.identifier for each in self._store.all()]:
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
@@ -107,6 +112,7 @@ class Maintenance:
                     if outcome != last:
                         logger.error("cluster %s: the %s has failed: %s", identifier, kind, outcome.error)
             self._errors[kind] = errors
+            await asyncio.sleep(min(seconds / 10, CHECK_SECONDS_MAX))
 
     def _data(self, cluster: Cluster) -> Path:
         return self._store.directory(cluster.identifier) / DATA_NAME
@@ -131,7 +137,10 @@ class Maintenance:
         def is_needed() -> bool:
             return self._supervisor.is_awake(identifier) or self._store.get(identifier) is not cluster
 
-        is_due = abs(time.time() - (last.at or cluster.created_at)) >= self._settings.verify_seconds
+        seconds = self._settings.verify_seconds
+        if last.error:  # the cause may pass, like a lack of space
+            seconds = min(seconds, RETRY_SECONDS)
+        is_due = abs(time.time() - (last.at or cluster.created_at)) >= seconds
         if not is_due or is_needed() or not read_position(data.parent):
             return last
         command = asyncio.create_task(_run_command("verify", f"--data={data}"))

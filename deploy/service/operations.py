@@ -293,6 +293,11 @@ class Operations:
         if cluster.status == "ACTIVE" and any(peer.status == "ACTIVE" for peer in self._peers(cluster)):
             cluster = replace(cluster, status="PENDING_DELETE")
         elif cluster.status not in ("DELETING", "PENDING_DELETE"):
+            for peer in self._peers(cluster) if cluster.status in ("CREATING", "FAILED") else ():  # they go with it
+                caller.require("DeleteCluster", self._arn(peer), peer.policy)
+                if peer.deletion_protection:
+                    message = f"the peer {self._arn(peer)} has deletion protection enabled: turn it off first"
+                    raise invalid(message, "deletionProtectionEnabled")
             cluster = replace(cluster, status="DELETING", failure=None)
         return cluster, self._summary(cluster)
 

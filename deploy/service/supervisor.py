@@ -44,7 +44,7 @@ from deploy.service.channel import (
 from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
-from deploy.service.wake_file import LAG_NAME, read_wake_time
+from deploy.service.wake_file import JOBS_NAME, LAG_NAME, read_wake_time
 from frontend.errors import SqlError
 from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
 from journal.proposals.transaction_ids import LEASED_NODES
@@ -143,6 +143,7 @@ class Supervisor:
     """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind.
 
     Attributes:
+        failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
         demanded: The identifiers of the local nodes that have demand.
         on_demand: Called after `demanded` has changed.
     """
@@ -163,6 +164,7 @@ class Supervisor:
         self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
         self._scheduled = asyncio.Event()
         self._is_closed = False
+        self.failing: set[str] = set()
         self._last_number = 0
         self._next_start_at = 0.0
         self._timer: asyncio.Handle | None = None
@@ -192,6 +194,10 @@ class Supervisor:
     def has_lagging_peers(self, identifier: str) -> bool:
         """Check whether a member may have lacked commits when this node's demand last ended."""
         return (self._store.directory(identifier) / LAG_NAME).exists()
+
+    def has_jobs(self, identifier: str) -> bool:
+        """Check whether the cluster had webhooks or unfinished jobs when this member last stopped or paused."""
+        return (self._store.directory(identifier) / JOBS_NAME).exists()
 
     def hold(self, identifiers: frozenset[str]) -> None:
         """Replace the set of nodes that must run for the sake of others. Ignore those that may not run now."""
@@ -267,6 +273,7 @@ class Supervisor:
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier])
         self.activity.forget(identifier)
+        self.failing.discard(identifier)
         if self._stopped_at.get(identifier, math.inf) < math.inf:
             self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
 
@@ -462,6 +469,8 @@ class Supervisor:
                     process.phase = "serving"
                 if process.takes_clients:
                     cluster.answer(None)
+            if process.is_healthy:
+                self.failing.discard(cluster.identifier)
             self._changed()
         del self._processes[process.number]
         cluster.process = None
@@ -483,6 +492,8 @@ class Supervisor:
     def _failed(self, cluster: _Cluster, reason: str) -> None:
         pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
         cluster.failures += 1
+        if cluster.failures > FAILURES_HIDDEN:
+            self.failing.add(cluster.identifier)
         cluster.not_before = time.monotonic() + pause
         facts = {"cluster": cluster.identifier}
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})

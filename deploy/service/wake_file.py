@@ -16,6 +16,7 @@ from journal.durable_files import replace_file
 NAME = "wake-at"
 LAG_NAME = "peers-lag"
 POSITION_NAME = "position"
+JOBS_NAME = "has-jobs"
 
 
 def write_wake_time(directory: Path, wake_at: float | None) -> None:
@@ -34,6 +35,14 @@ def read_wake_time(directory: Path) -> float | None:
         return None
     except (OSError, ValueError):
         return 0.0
+
+
+def write_jobs(directory: Path, *, has_jobs: bool) -> None:
+    """Record whether there is work that this member must take over if another one fails. Raise OSError on failure."""
+    if not has_jobs:
+        (directory / JOBS_NAME).unlink(missing_ok=True)
+    elif not (directory / JOBS_NAME).exists():
+        replace_file(directory / JOBS_NAME, b"")
 
 
 def write_position(directory: Path, position: int) -> None:

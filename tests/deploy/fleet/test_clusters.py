@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import socket
 import ssl
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -21,6 +23,7 @@ from journal.remote.channel import Endpoint
 from journal.runtime.host import real_environment
 from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.service.aws import QUICKLY, refused
+from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
 INVALID = "ValidationException"
@@ -179,3 +182,25 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
     for names in (("fleet", "host"), (system, f"{system}-1")):
         with pytest.raises((ConnectionResetError, ssl.SSLError)):  # a refused hello would be ConnectionRefusedError
             asyncio.run(connect(*names))
+
+
+@soak
+def test_a_copy_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
+    sources, copies, clients = fleet.pair(), [], [fleet.client(EAST), fleet.client(OHIO)]
+    fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
+    target = {"timestamp": time.time()}
+    for dsql, source in zip(clients, sources, strict=True):
+        copies.append(
+            dsql.create_cluster(
+                source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
+                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in copies]},
+                deletionProtectionEnabled=bool(copies),
+            )
+        )
+    clients[0].update_cluster(
+        identifier=copies[0]["identifier"], multiRegionProperties={"clusters": [copies[1]["arn"]]}
+    )
+    with contextlib.suppress(clients[0].exceptions.ValidationException):  # unless the copy has already finished
+        clients[0].delete_cluster(identifier=copies[0]["identifier"])
+    clients[1].get_waiter("cluster_active").wait(identifier=copies[1]["identifier"], WaiterConfig=QUICKLY)
+    assert fleet.run(1, copies[1], "TABLE t") == [(1,)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import random
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from deploy.service.wake_file import read_wake_time
 from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.service.aws import QUICKLY, Service, refused
 from tests.soak import soak
@@ -119,6 +121,9 @@ def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
             multiRegionProperties={"witnessRegion": WEST},
         )
         until(lambda: fleet.hosts_of("system") == {0, 3, 4})
+        fleet.stop(1)
+        assert "nothing to recover" in boreal("fleet", "recover", "--yes", "--config", fleet.config(1), status=1)
+        fleet.start(1)
         cluster, lost = fleet.client().create_cluster(), [fleet.name(3), fleet.name(4)]
         fleet.kill(*range(5))
         fleet.start(0, 1, 2)
@@ -126,12 +131,16 @@ def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
         assert fleet.client().get_cluster(identifier=cluster["identifier"])["status"] == "ACTIVE"
         refused("InternalServerException", "system cluster is unavailable", fleet.client().create_cluster)
         fleet.stop(1)
+        for file in fleet.data(1).glob("fleet.db*"):  # the others have a newer copy
+            file.unlink()
         boreal("fleet", "recover", "--yes", "--config", fleet.config(1))
         fleet.start(1)
+        point = {"sourceClusterIdentifier": cluster["identifier"], "target": {"timestamp": time.time()}}
+        copy = fleet.client().create_cluster(source={"pointInTime": point})  # although repairs are paused
+        fleet.client().get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
         for name in lost:
             boreal("fleet", "drain", name, "--data", fleet.data(2))
         fleet.settle()
-        fleet.client().create_cluster()
         fleet.start(3, 4)  # they have a majority of the old system cluster, and must give it up
         until(lambda: fleet.hosts_of("system") == {1, 3, 4})
         assert len(fleet.client(EAST, 4).list_clusters()["clusters"]) == 2
@@ -154,6 +163,38 @@ def test_a_plain_service_joins_and_its_copies_are_replicated(tmp_path: Path) -> 
         fleet.destroy(1)
         for each in (old, copy, branch):
             assert fleet.run(2, each, "SELECT count(*) FROM t") == [(20000,)]
+
+
+@pytest.mark.parametrize("pattern", ["data/journal/identity", "cluster.json"])
+def test_a_damaged_steward_is_replaced(tmp_path: Path, pattern: str) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST, EAST, idle_seconds=0.3, host_lost_seconds=30) as fleet:
+        first, second = fleet.pair()
+        fleet.run(1, second, "CREATE TABLE t AS SELECT 1")
+        fleet.sleep()
+        [damaged] = fleet.hosts_of(first["identifier"]) - {1, 2}
+        fleet.stop(damaged)
+        (fleet.data(damaged) / "clusters" / first["identifier"] / pattern).write_bytes(b"damage")
+        fleet.start(damaged)
+        until(lambda: fleet.run(1, second, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
+        fleet.settle()
+        assert fleet.hosts_of(first["identifier"]) == {1, 2, 3 - damaged}
+        assert fleet.run(damaged, first, "TABLE t") == [(1,)]
+
+
+def test_a_sleeping_cluster_delivers_its_webhook_without_the_host_in_charge(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3) as fleet, socket.socket() as receiver:
+        receiver.bind(("127.0.0.1", 0))
+        cluster, url = fleet.client().create_cluster(), f"http://127.0.0.1:{receiver.getsockname()[1]}"
+        fleet.run(0, cluster, "CREATE TABLE t (id int PRIMARY KEY)")
+        fleet.run(0, cluster, f"SELECT sys.create_webhook('w', '{url}')")
+        fleet.run(0, cluster, "INSERT INTO t VALUES (1)")
+        directories = [fleet.data(number) / "clusters" / cluster["identifier"] for number in range(3)]
+        while 0 in (times := [read_wake_time(each) for each in directories]):
+            time.sleep(0.05)
+        fleet.kill(next(number for number, wake_at in enumerate(times) if wake_at))
+        receiver.listen()
+        with receiver.accept()[0] as request:
+            assert request.recv(4) == b"POST"
 
 
 def test_a_fleet_on_one_machine(tmp_path: Path) -> None:
