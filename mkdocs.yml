@@ -45,6 +45,7 @@ nav:
       - docs/guides/console.md
       - docs/guides/http-sql.md
       - docs/guides/cdc.md
+      - docs/guides/kinesis.md
       - docs/guides/logical-replication.md
       - docs/guides/history.md
       - docs/guides/as-of.md

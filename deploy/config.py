@@ -645,6 +645,8 @@ def _from_text(key: str, text: str, source: str) -> object:
         "http_allowed_hosts",
         "http_allowed_origins",
         "kms_keys_allowed",
+        "stream_targets_allowed",
+        "stream_roles_allowed",
         "source_vpcs",
         "organizations",
         "fleet_seeds",

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 Response = dict[str, Any]
 POLL_SECONDS = 0.2
-_TIMES = ("creationTime", "earliestRecoverableTime")
+STREAM_SECONDS_MAX = 300.0
+_TIMES = ("creationTime", "earliestRecoverableTime", "updatedAt")
 
 
 _data = directory_option(
@@ -41,7 +42,7 @@ def service(data: Path | None) -> None:
     The commands find the service and an access key in --data DIR. Without it, they use AWS_ENDPOINT_URL_DSQL,
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION if the first of these is set, or else ./boreal-service.
 
-    CLUSTER is the ID, the endpoint or the ARN of a cluster.
+    CLUSTER is the ID, the endpoint or the ARN of a cluster. The commands for tags also take the ARN of a stream.
     """
 
 
@@ -258,6 +259,61 @@ def get_cluster_policy(client: ServiceClient, identifier: str) -> Response:
 def delete_cluster_policy(client: ServiceClient, identifier: str, expected_version: str | None) -> Response:
     """Remove a cluster's policy."""
     return client.call("DeleteClusterPolicy", identifier=identifier, expectedPolicyVersion=expected_version)
+
+
+@_verb(lambda stream: [stream["streamIdentifier"]])
+@_cluster
+@click.option("--target", required=True, metavar="ARN", help="Kinesis data stream that receives the changes.")
+@click.option("--role", required=True, metavar="ARN", help="IAM role that may write to the target.")
+@click.option("--tag", "tags", multiple=True, metavar="KEY=VALUE", help="Tag of the stream; may be repeated.")
+@click.option("--client-token", metavar="TEXT", help="Repeating the command with this text creates no second stream.")
+def create_stream(
+    client: ServiceClient, identifier: str, target: str, role: str, tags: tuple[str, ...], client_token: str | None
+) -> Response:
+    """Stream a cluster's changes to Kinesis, wait until the stream is ACTIVE, and print its ID."""
+    stream = client.call(
+        "CreateStream",
+        clusterIdentifier=identifier,
+        targetDefinition={"kinesis": {"streamArn": target, "roleArn": role}},
+        ordering="UNORDERED",
+        format="JSON",
+        tags=_tags(tags),
+        clientToken=client_token,
+    )
+    deadline = time.monotonic() + STREAM_SECONDS_MAX
+    while stream["status"] == "CREATING" and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+        stream = client.call("GetStream", clusterIdentifier=identifier, streamIdentifier=stream["streamIdentifier"])
+    if stream["status"] != "ACTIVE":
+        reason = f": {stream['statusReason']['error']}" if "statusReason" in stream else ""
+        raise CommandError(
+            f"stream {stream['streamIdentifier']} is {stream['status']}{reason}",
+            "The service's log has the cause. Correct it, or run `boreal service delete-stream`.",
+        )
+    return stream
+
+
+@_verb(lambda response: [stream["streamIdentifier"] for stream in response["streams"]])
+@_cluster
+def list_streams(client: ServiceClient, identifier: str) -> Response:
+    """Print the IDs of a cluster's streams."""
+    return client.call("ListStreams", clusterIdentifier=identifier)  # one page holds more than a cluster can have
+
+
+@_verb()
+@_cluster
+@click.argument("stream")
+def get_stream(client: ServiceClient, identifier: str, stream: str) -> Response:
+    """Show the status, target and tags of the stream with the ID STREAM."""
+    return client.call("GetStream", clusterIdentifier=identifier, streamIdentifier=stream)
+
+
+@_verb()
+@_cluster
+@click.argument("stream")
+def delete_stream(client: ServiceClient, identifier: str, stream: str) -> Response:
+    """Delete the stream with the ID STREAM, even if it has not delivered all changes."""
+    return client.call("DeleteStream", clusterIdentifier=identifier, streamIdentifier=stream)
 
 
 def _variables(client: ServiceClient, identifier: str, user: str, database: str) -> dict[str, str]:

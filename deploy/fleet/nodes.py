@@ -22,6 +22,7 @@ from deploy.fleet.tasks import EXPECTED, Tasks
 from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import StreamReport
 from deploy.service.supervisor import Supervisor
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from journal.remote.channel import Kind
@@ -74,6 +75,7 @@ class LocalNodes:
         links.on_change.append(self._hold)
         links.serve(RETIRE, self._retire)
         supervisor.on_demand = self._announce_demand
+        lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
 
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""
@@ -116,6 +118,18 @@ class LocalNodes:
             if self._store.get(record.identifier) is record:
                 await self._store.save(replace(record))
         self._hold()
+
+    def _group(self, key: str) -> list[Cluster]:
+        """Return the clusters that share the journal of a placement."""
+        clusters = self._state.clusters
+        return [clusters[each] for each in (key, *clusters[key].peers)] if key in clusters else []
+
+    def _reported(self, sender: Cluster, report: StreamReport) -> Changes:
+        return {
+            ("cluster", each.identifier): replace(each, streams=streams)
+            for each in self._group(sender.placement)
+            if (streams := report.apply(each.streams)) != each.streams
+        }
 
     def _announce_demand(self) -> None:
         records = filter(None, map(self._store.get, self._supervisor.demanded))
@@ -214,6 +228,13 @@ class LocalNodes:
             node.is_founder,
             member_setting(placement, node, hosts[node.host]),
             tuple([member_setting(placement, each, hosts[each.host]) for each in voters]),
+        )
+        # The leader delivers the streams of all regions.
+        group = self._group(placement.key) if node.slot.role == "full" else []
+        cluster = replace(
+            cluster,
+            streams=tuple([stream for each in group for stream in each.stream_orders.streams]),
+            last_stream_number=max((each.last_stream_number for each in group), default=0),
         )
         status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 from deploy.config import Config
+from deploy.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from frontend.wire.handover import Client as Client
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class Start(msgspec.Struct, frozen=True):
     has_demand: bool = True
     due_at: float = math.inf
     stopped_at: float = math.inf
+    streams: StreamOrders = StreamOrders()
 
 
 class PeerSocket(msgspec.Struct, frozen=True):
@@ -181,4 +183,5 @@ class Report(msgspec.Struct, frozen=True):
 Message = (
     Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Accepted
     | Forked | Status | Activity | Load | Report | Stopping | Stopped
+    | StreamOrders | Grant | StreamReport | GrantWanted
 )  # fmt: skip

@@ -34,6 +34,7 @@ _CA_HINT = "Name the service's tls/ca.pem in AWS_CA_BUNDLE, and use a host name 
 _HINTS_BY_PHRASE = {
     "has deletion protection": "Add --force to turn it off and delete the cluster.",
     "bypassPolicyLockoutSafetyCheck": "Correct the policy, or add --allow-lockout.",
+    "has no stream": "`boreal service list-streams` shows the streams of a cluster.",
     "has no policy": "`boreal service put-cluster-policy` gives it one.",
     "unsupported policy": InvalidPolicy.next_step,
 }
@@ -110,8 +111,8 @@ class ServiceClient:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
         method, template, _ = OPERATIONS[name]
         given = {member: value for member, value in members.items() if value is not None}
-        if "identifier" in given:
-            given["identifier"] = cluster_id(str(given["identifier"]))
+        for member in given.keys() & {"identifier", "clusterIdentifier"}:
+            given[member] = cluster_id(str(given[member]))
         path = re.sub(r"\{(\w+)\}", lambda found: quote(str(given.pop(found[1])), safe=""), template)
         body = msgspec.json.encode(given) if method == "POST" else b""
         if given and not body:

@@ -50,6 +50,8 @@ from deploy.service.channel import (
 )
 from deploy.service.idle_sessions import IdleSessions
 from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
+from deploy.service.stream_agent import StreamAgent
+from deploy.service.streams import Grant, StreamOrders
 from deploy.service.wake_file import write_lag, write_position, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
@@ -128,6 +130,7 @@ class _ClusterProcess:
         self._node = node
         self._channel = channel
         self._network = network
+        self._streams = StreamAgent(channel, start.streams)
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
@@ -160,6 +163,7 @@ class _ClusterProcess:
         self._idle_until = self._login_at + self._linger_seconds
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         loop.add_signal_handler(signal.SIGHUP, node.reload)
+        self._streams.start(node.sql)
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
         shortest, longest = POLL_SECONDS
@@ -261,7 +265,7 @@ class _ClusterProcess:
         node, now = self._node, time.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
-            self._due_at = now + node.work_due_seconds()
+            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:
@@ -322,6 +326,8 @@ class _ClusterProcess:
                         client.close()
                 case Cancel() if self._node.listener is not None:
                     self._listener.registry.cancel(message.process_id, message.secret)
+                case StreamOrders() | Grant():
+                    self._streams.receive(message)
                 case Reload():
                     self._must_reload = True  # the node may still be starting
                     self._changed.set()

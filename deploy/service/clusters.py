@@ -27,6 +27,7 @@ import msgspec
 
 from deploy.config import Config, MemberSetting
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import Stream, StreamOrders
 from deploy.service.wake_file import read_wake_time
 from journal.durable_files import fsync_directory
 
@@ -125,6 +126,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
+        streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
@@ -148,6 +150,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     placement: str = ""
     peers: tuple[str, ...] = ()
     witness_region: str = ""
+    streams: tuple[Stream, ...] = ()
+    last_stream_number: int = 0
     membership: Membership | None = None
 
     @property
@@ -159,6 +163,16 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     def journal_retention_hours(self) -> float:
         """Return how long the journal keeps events: the recovery period, and at least the day that AS OF can read."""
         return 24.0 * max(self.recovery_days, 1)
+
+    @property
+    def stream_orders(self) -> StreamOrders:
+        """Return what the cluster's process must know about its streams."""
+        streams = tuple([msgspec.structs.replace(each, tags={}) for each in self.streams])
+        return StreamOrders(self.placement or self.identifier, self.last_stream_number, streams)
+
+    def stream(self, identifier: str) -> Stream | None:
+        """Return the stream with this ID, or None."""
+        return next((each for each in self.streams if each.identifier == identifier), None)
 
     def earliest_recoverable(self, now: float) -> float:
         """Return the earliest time that a copy can be made from."""

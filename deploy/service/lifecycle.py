@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from deploy.admin.api import ControlError, RetentionOrder, send_admin_request
 from deploy.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, Failure, Source
+from deploy.service.stream_host import StreamHost
 from deploy.service.supervisor import Supervisor
 from frontend.errors import SqlError
 from journal.errors import BorealError
@@ -38,7 +39,8 @@ _ROOT = Path(__file__).parents[2]
 class Lifecycle:
     """Runs at most one background task for each cluster."""
 
-    def __init__(self, store: ClusterStore, supervisor: Supervisor) -> None:
+    def __init__(self, store: ClusterStore, supervisor: Supervisor, streams: StreamHost) -> None:
+        self.streams = streams
         self._store = store
         self._supervisor = supervisor
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -46,6 +48,7 @@ class Lifecycle:
 
     def follow(self, old: Cluster | None, new: Cluster) -> None:
         """Start the work that a saved change calls for. `old` is None for a record that is new or was just loaded."""
+        self.streams.follow(old, new)
         if old is None or old.status != new.status:
             step = {"CREATING": self._copy, "DELETING": self._delete}.get(new.status)
         else:
@@ -62,6 +65,7 @@ class Lifecycle:
     async def stop(self) -> None:
         """Cancel all work. The next start of the service resumes it."""
         await _cancel(list(self._tasks.values()))
+        await self.streams.stop()
 
     async def _run(
         self, step: Callable[[str], Awaitable[None]], identifier: str, previous: asyncio.Task[None] | None

@@ -18,8 +18,11 @@ from journal.errors import BorealError
 TAGS_MAX = 200
 DEFAULT_KEY = "AWS_OWNED_KMS_KEY"
 _TAG_PATTERN = r"^[a-zA-Z0-9_.:/=+\-@ ]*\Z"
+_KINESIS_PATTERN = r"^arn:aws[a-z-]*:kinesis:[a-z0-9-]*:[0-9]{12}:stream/[a-zA-Z0-9_.-]+\Z"
+_ROLE_PATTERN = r"^arn:aws[a-z-]*:iam::[0-9]{12}:role(/[a-zA-Z0-9+=,.@_-]+)+\Z"
 
 ClusterId = Annotated[str, Meta(pattern=r"^[a-z0-9]{26}\Z")]
+StreamId = ClusterId
 Arn = Annotated[str, Meta(pattern=r"^arn:", max_length=1011)]
 ClientToken = Annotated[str, Meta(pattern=r"^[!-~]+\Z", max_length=128)]
 TagKey = Annotated[str, Meta(pattern=_TAG_PATTERN, min_length=1, max_length=128)]
@@ -132,7 +135,7 @@ class ById(Shape, frozen=True):
 
 
 class ByArn(Shape, frozen=True):
-    """A request that names its cluster by ARN."""
+    """A request that names its cluster or stream by ARN."""
 
     resource_arn: Arn
 
@@ -185,12 +188,49 @@ class UntagResource(ByArn, frozen=True):
     tag_keys: Annotated[list[TagKey], Meta(max_length=TAGS_MAX)] = []  # an empty list leaves no trace in a query
 
 
+class KinesisTarget(Shape, frozen=True):
+    stream_arn: Annotated[str, Meta(pattern=_KINESIS_PATTERN, max_length=2048)]
+    role_arn: Annotated[str, Meta(pattern=_ROLE_PATTERN, max_length=2048)]
+
+
+class TargetDefinition(Shape, frozen=True):
+    kinesis: KinesisTarget
+
+
+class OnStreams(ById, frozen=True):
+    """A request about the streams of a cluster."""
+
+    identifier: ClusterId = msgspec.field(name="clusterIdentifier")
+
+
+class CreateStream(OnStreams, frozen=True):
+    target_definition: TargetDefinition
+    ordering: Literal["UNORDERED"]
+    format: Literal["JSON"]
+    tags: Tags = {}
+    client_token: ClientToken | None = None
+
+
+class ListStreams(OnStreams, frozen=True):
+    max_results: Annotated[int, Meta(ge=1, le=100)] = 10
+    next_token: StreamId | None = None
+
+
+class GetStream(OnStreams, frozen=True):
+    stream_identifier: StreamId
+
+
+class DeleteStream(OnStreams, frozen=True):
+    stream_identifier: StreamId
+    client_token: ClientToken | None = None
+
+
 class Operation(NamedTuple):
-    """The route of an operation, and its request class, which is None if the operation is not supported."""
+    """The route of an operation, and its request class."""
 
     method: str
     path: str
-    request: type[Shape] | None
+    request: type[Shape]
 
 
 OPERATIONS = {
@@ -208,10 +248,10 @@ OPERATIONS = {
     "ListTagsForResource": Operation("GET", "/tags/{resourceArn}", ListTagsForResource),
     "TagResource": Operation("POST", "/tags/{resourceArn}", TagResource),
     "UntagResource": Operation("DELETE", "/tags/{resourceArn}", UntagResource),
-    "CreateStream": Operation("POST", "/stream/{clusterIdentifier}", None),
-    "ListStreams": Operation("GET", "/stream/{clusterIdentifier}", None),
-    "GetStream": Operation("GET", "/stream/{clusterIdentifier}/{streamIdentifier}", None),
-    "DeleteStream": Operation("DELETE", "/stream/{clusterIdentifier}/{streamIdentifier}", None),
+    "CreateStream": Operation("POST", "/stream/{clusterIdentifier}", CreateStream),
+    "ListStreams": Operation("GET", "/stream/{clusterIdentifier}", ListStreams),
+    "GetStream": Operation("GET", "/stream/{clusterIdentifier}/{streamIdentifier}", GetStream),
+    "DeleteStream": Operation("DELETE", "/stream/{clusterIdentifier}/{streamIdentifier}", DeleteStream),
 }
 
 
@@ -234,8 +274,6 @@ UNSUPPORTED_MEMBERS = {
 def decode_request(name: str, path: Mapping[str, str], query: Iterable[tuple[str, str]], body: bytes) -> Shape:
     """Validate the parameters of the operation `name` and return its request. Raise ApiError if they are invalid."""
     method, _, request = OPERATIONS[name]
-    if request is None:
-        raise invalid(f"{name} is not supported: use a webhook or logical replication instead", "unknownOperation")
     members: dict[str, Any] = {}
     for key, text in query:
         if key == "tagKeys":

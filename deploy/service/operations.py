@@ -11,6 +11,7 @@ import asyncio
 import base64
 import contextlib
 import hashlib
+import importlib.util
 import math
 import secrets
 import time
@@ -18,7 +19,6 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -32,6 +32,7 @@ from deploy.service.clusters import DATA_NAME, Cluster, Receipt, Source
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.model import ApiError, invalid
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import STREAMS_MAX, Stream, StreamState
 from frontend.wire.auth.access_keys import AccessKey
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, parse_policy
 
@@ -40,6 +41,8 @@ RECEIPTS_MAX = 16
 KMS_CALLS_MAX = 4
 KMS_SECONDS_MAX = 15.0
 _RECOVERY_ACTION = "UpdateClusterRecoveryConfiguration"
+_STREAM = "/stream/"
+_STREAM_OPTIONS = {"ordering": "UNORDERED", "format": "JSON"}
 _CREATION_LOCK = "/"  # `_identifier` never returns this
 
 Response = dict[str, Any]
@@ -106,9 +109,12 @@ class Operations:
             model.GetClusterPolicy: self._get_policy,
             model.PutClusterPolicy: self._put_policy,
             model.DeleteClusterPolicy: self._delete_policy,
-            model.ListTagsForResource: lambda _, cluster, __: (cluster, {"tags": cluster.tags}),
+            model.ListTagsForResource: lambda request, cluster, _: (cluster, {"tags": _tagged(request, cluster).tags}),
             model.TagResource: self._tag,
             model.UntagResource: self._untag,
+            model.CreateStream: self._create_stream,
+            model.ListStreams: self._list_streams,
+            model.DeleteStream: self._delete_stream,
         }
 
     async def call(self, request: model.Shape, caller: Caller) -> Response:
@@ -128,10 +134,12 @@ class Operations:
             return await self._describe(cluster)
         if isinstance(request, model.GetCluster):  # without the lock, because it may wait for a KMS
             return await self._describe(self._find(request.identifier, "GetCluster", caller))
+        if isinstance(request, model.GetStream):  # likewise
+            return await self._get_stream(request, caller)
         assert isinstance(request, model.ById | model.ByArn)
-        name = request.identifier if isinstance(request, model.ById) else request.resource_arn
+        name, stream = _resource(request)
         async with self._store.lock(_identifier(name)):
-            old = self._find(name, type(request).__name__, caller)
+            old = self._find(name, type(request).__name__, caller, stream)
             receipt = _receipt(request, caller)
             for earlier in old.receipts:
                 if _is_retry(receipt, earlier):
@@ -156,13 +164,13 @@ class Operations:
     def _arn(self, cluster: Cluster) -> str:
         return self._settings.cluster_arn(cluster.account, cluster.identifier, cluster.region)
 
-    def _find(self, name: str, action: str, caller: Caller) -> Cluster:
-        """Return the cluster with this ID or ARN, if the caller may perform the action on it."""
+    def _find(self, name: str, action: str, caller: Caller, stream: str | None = None) -> Cluster:
+        """Return the cluster with this ID or ARN, if the caller may perform the action on it or on its stream."""
         cluster = self._store.get(_identifier(name))
         if cluster is None or not self._is_here(cluster) or name not in (cluster.identifier, self._arn(cluster)):
             caller.require(action, self._settings.cluster_arn(caller.key.account, _identifier(name)))
             raise _not_found(name, f"cluster {name} does not exist")
-        caller.require(action, self._arn(cluster), cluster.policy)
+        caller.require(action, self._arn(cluster) + (_STREAM + stream if stream else ""), cluster.policy)
         return cluster
 
     # ── clusters ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -185,7 +193,7 @@ class Operations:
             message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
             raise over_quota("*", "clusters_max", message)
         cluster = Cluster(
-            identifier=base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26],
+            identifier=_new_identifier(),
             account=caller.key.account,
             created_at=round(now, 3),
             deletion_protection=request.deletion_protection_enabled,
@@ -206,9 +214,8 @@ class Operations:
         if request.policy is not None:
             cluster = self._with_policy(cluster, request.policy, caller, request.bypass_policy_lockout_safety_check)
         if (key := request.kms_encryption_key) != model.DEFAULT_KEY:
-            patterns = [each.replace("{account}", cluster.account) for each in settings.kms_keys_allowed]
-            if not any(fnmatchcase(key, pattern) for pattern in patterns):
-                raise invalid(f"kmsEncryptionKey {key} is not in the service's setting kms_keys_allowed")
+            if refusal := settings.refusal("kms_keys_allowed", cluster.account, "kmsEncryptionKey", key):
+                raise invalid(refusal)
             cluster = replace(cluster, kms_key=key, is_customer_key=True)
         if cluster.kms_key and (problem := await self._key_problem(cluster)):
             raise invalid(problem)
@@ -410,15 +417,107 @@ class Operations:
     # ── tags ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _tag(self, request: model.TagResource, cluster: Cluster, caller: Caller) -> Result:
-        tags = cluster.tags | _without_reserved_keys(request.tags)
+        tags = _tagged(request, cluster).tags | _without_reserved_keys(request.tags)
         if len(tags) > model.TAGS_MAX:
-            raise over_quota(cluster.identifier, "tags_max", f"a cluster can have at most {model.TAGS_MAX} tags")
-        return replace(cluster, tags=tags), {}
+            raise over_quota(cluster.identifier, "tags_max", f"a resource can have at most {model.TAGS_MAX} tags")
+        return _with_tags(request, cluster, tags), {}
 
     def _untag(self, request: model.UntagResource, cluster: Cluster, caller: Caller) -> Result:
-        return replace(
-            cluster, tags={key: text for key, text in cluster.tags.items() if key not in request.tag_keys}
-        ), {}
+        tags = {key: text for key, text in _tagged(request, cluster).tags.items() if key not in request.tag_keys}
+        return _with_tags(request, cluster, tags), {}
+
+    # ── streams ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _create_stream(self, request: model.CreateStream, cluster: Cluster, caller: Caller) -> Result:
+        target, settings = request.target_definition.kinesis, self._settings
+        if caller.key.account != cluster.account:  # it would use the roles of the cluster's account
+            raise ApiError("AccessDeniedException", "only the cluster's own account can create a stream")
+        if cluster.policy:  # the target gets the data without the policy, which would be a way around a Deny
+            caller.require("DeleteClusterPolicy", self._arn(cluster), cluster.policy)
+        stream = Stream(
+            identifier=_new_identifier(),
+            cluster=cluster.identifier,
+            number=max(each.last_stream_number for each in (cluster, *self._peers(cluster))) + 1,
+            target_arn=target.stream_arn,
+            role_arn=target.role_arn,
+            created_at=round(time.time(), 3),
+            tags=_without_reserved_keys(request.tags),
+        )
+        response = self._stream_summary(cluster, stream) | _STREAM_OPTIONS
+        if request.tags:
+            caller.require("TagResource", response["arn"], cluster.policy)
+        if cluster.status != "ACTIVE":
+            raise invalid(f"cluster {cluster.identifier} is {cluster.status}, but a new stream needs it to be ACTIVE")
+        if refusal := settings.stream_refusal(cluster.account, stream.target_arn, stream.role_arn):
+            raise invalid(refusal)
+        if stream.region != settings.region:
+            raise invalid(f"streamArn must be in the cluster's region, {settings.region}")
+        if importlib.util.find_spec("boto3") is None:
+            raise invalid("streams need the package boto3: install the service with the extra `kinesis`", "other")
+        if len(cluster.streams) >= STREAMS_MAX:
+            raise over_quota(cluster.identifier, "streams_max", f"a cluster can have at most {STREAMS_MAX} streams")
+        return replace(cluster, streams=(*cluster.streams, stream), last_stream_number=stream.number), response
+
+    def _list_streams(self, request: model.ListStreams, cluster: Cluster, caller: Caller) -> Result:
+        found = sorted(each.identifier for each in cluster.streams if each.identifier > (request.next_token or ""))
+        page = found[: request.max_results]
+        streams = [self._stream_summary(cluster, _stream(cluster, each)) for each in page]
+        return cluster, {"streams": streams} | ({"nextToken": page[-1]} if len(found) > len(page) else {})
+
+    async def _get_stream(self, request: model.GetStream, caller: Caller) -> Response:
+        cluster = self._find(request.identifier, "GetStream", caller, request.stream_identifier)
+        stream = _stream(cluster, request.stream_identifier)
+        if stream.is_live and cluster.kms_key and await self._key_problem(cluster):  # no node can run to report it
+            stream = replace(stream, state=StreamState("IMPAIRED", "CLUSTER_CMK_INACCESSIBLE"), updated_at=time.time())
+        response = self._stream_summary(cluster, stream) | _STREAM_OPTIONS | {"tags": stream.tags}
+        response["targetDefinition"] = {"kinesis": {"streamArn": stream.target_arn, "roleArn": stream.role_arn}}
+        if stream.state.error is not None:
+            response["statusReason"] = {"error": stream.state.error, "updatedAt": stream.updated_at}
+        return response
+
+    def _delete_stream(self, request: model.DeleteStream, cluster: Cluster, caller: Caller) -> Result:
+        stream = replace(_stream(cluster, request.stream_identifier), state=StreamState("DELETING"))
+        return _with_stream(cluster, stream), self._stream_summary(cluster, stream)
+
+    def _stream_summary(self, cluster: Cluster, stream: Stream) -> Response:
+        return {
+            "clusterIdentifier": cluster.identifier,
+            "streamIdentifier": stream.identifier,
+            "arn": self._arn(cluster) + _STREAM + stream.identifier,
+            "status": stream.state.status,
+            "creationTime": stream.created_at,
+        }
+
+
+def _resource(request: model.ById | model.ByArn) -> tuple[str, str | None]:
+    """Return the ID or ARN of a request's cluster, and the ID of its stream if it names one."""
+    if isinstance(request, model.ById):
+        return request.identifier, request.stream_identifier if isinstance(request, model.DeleteStream) else None
+    cluster, separator, stream = request.resource_arn.partition(_STREAM)
+    return cluster, stream if separator else None
+
+
+def _stream(cluster: Cluster, identifier: str) -> Stream:
+    if (stream := cluster.stream(identifier)) is None:
+        raise _not_found(identifier, f"cluster {cluster.identifier} has no stream {identifier}", "stream")
+    return stream
+
+
+def _with_stream(cluster: Cluster, new: Stream) -> Cluster:
+    return replace(cluster, streams=tuple([new if each.number == new.number else each for each in cluster.streams]))
+
+
+def _tagged(request: model.ByArn, cluster: Cluster) -> Cluster | Stream:
+    return cluster if (stream := _resource(request)[1]) is None else _stream(cluster, stream)
+
+
+def _with_tags(request: model.ByArn, cluster: Cluster, tags: dict[str, str]) -> Cluster:
+    new = replace(_tagged(request, cluster), tags=tags)
+    return _with_stream(cluster, new) if isinstance(new, Stream) else new
+
+
+def _new_identifier() -> str:
+    return base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26]
 
 
 def _identifier(name: str) -> str:

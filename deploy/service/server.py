@@ -40,6 +40,7 @@ from deploy.service.metrics import ServiceMetrics
 from deploy.service.operations import Operations
 from deploy.service.router import Router
 from deploy.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
+from deploy.service.stream_host import StreamHost
 from deploy.service.supervisor import Destinations, Supervisor
 from frontend.errors import SqlError
 from frontend.http.connections import HttpConnections
@@ -138,7 +139,7 @@ async def _serve(
         store = ClusterStore(settings)
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
-        lifecycle, fleet = Lifecycle(store, supervisor), None
+        lifecycle, fleet = Lifecycle(store, supervisor, StreamHost(settings, store, supervisor)), None
         maintenance = Maintenance(settings, store, supervisor)
         if fleet_of is not None:
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -98,6 +99,9 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             they are not encrypted.
         kms_keys_allowed: The keys that CreateCluster may name, as patterns in which `*` matches anything and
             `{account}` stands for the caller's account. The service uses them with its own credentials.
+        stream_targets_allowed, stream_roles_allowed: The ARNs of the Kinesis streams and of the IAM roles that streams
+            may use, as patterns like those of `kms_keys_allowed`. The service assumes the roles with its own
+            credentials.
         audit_bytes_max: Maximum size of the audit log of API calls, and of that of logins. The oldest entries are
             removed first.
         backup_target: Bucket URL or directory in which every cluster gets a backup. Empty means no backups.
@@ -137,6 +141,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     clusters_max: Positive = 10_000
     kms_key: str = ""
     kms_keys_allowed: tuple[str, ...] = ()
+    stream_targets_allowed: tuple[str, ...] = ()
+    stream_roles_allowed: tuple[str, ...] = ()
     audit_bytes_max: Annotated[int, Meta(ge=1 << 20)] = 256 << 20
     backup_target: str = ""
     backup_seconds: Annotated[float, Meta(ge=1, le=43_200)] = 3600.0
@@ -215,6 +221,17 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             "tls_key_file": str(tls.key_file),
         }
         return load(None, {}, shared, source="cluster_settings")
+
+    def refusal(self, setting: str, account: str, member: str, name: str) -> str:
+        """Return "" if the patterns of a setting allow an account this value of a request's member, or else why not."""
+        if any(fnmatchcase(name, each.replace("{account}", account)) for each in getattr(self, setting)):
+            return ""
+        return f"{member} {name} is not in the service's setting {setting}"
+
+    def stream_refusal(self, account: str, target_arn: str, role_arn: str) -> str:
+        """Return why an account may not have a stream with this target and role, or ""."""
+        for_target = self.refusal("stream_targets_allowed", account, "streamArn", target_arn)
+        return for_target or self.refusal("stream_roles_allowed", account, "roleArn", role_arn)
 
     def endpoint(self, identifier: str) -> str:
         """Return the host name of a cluster."""

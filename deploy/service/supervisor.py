@@ -30,6 +30,7 @@ from deploy.service.channel import Activity, Cancel, Client, Demand, PeerSocket,
 from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from deploy.service.wake_file import LAG_NAME, read_wake_time
 from frontend.errors import SqlError
 from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
@@ -128,6 +129,7 @@ class Supervisor:
     Attributes:
         demanded: The identifiers of the local nodes that have demand.
         on_demand: Called after `demanded` has changed.
+        on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
     """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
@@ -140,6 +142,7 @@ class Supervisor:
         self._processes: dict[int, _Process] = {}  # by number
         self.demanded: frozenset[str] = frozenset()
         self.on_demand: Callable[[], None] = lambda: None
+        self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
         self._held: frozenset[str] = frozenset()
         self._removed: dict[str, Cluster] = {}
         self._others_stopped_at = time.monotonic()
@@ -227,6 +230,11 @@ class Supervisor:
         for process in self._processes.values():
             if process_id >> NODE_SHIFT in process.key_numbers and process.demand != "none":
                 process.channel.offer(Cancel(process_id, secret))
+
+    def send(self, identifier: str, message: StreamOrders | Grant) -> None:
+        """Send a message to a node's process, if it has one. A full channel drops a grant, which is requested again."""
+        if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
+            (process.channel.offer if isinstance(message, Grant) else process.channel.send)(message)
 
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""
@@ -405,7 +413,9 @@ class Supervisor:
             cluster.caller_count > 0 or cluster.due_at <= time.monotonic(),
         )
         stopped_at = self._stopped_at.get(cluster.identifier, self._others_stopped_at)
-        start = Start(config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at)
+        start = Start(
+            config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at, record.stream_orders
+        )
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
@@ -423,6 +433,8 @@ class Supervisor:
     async def _follow(self, cluster: _Cluster, process: _Process) -> None:
         """Apply the messages of a process until it exits."""
         async for message in process.messages():
+            if isinstance(message, StreamReport | GrantWanted):
+                self.on_stream_message(cluster.identifier, message)
             if isinstance(message, Activity):
                 await self.activity.record(cluster.identifier, message)
                 continue

@@ -31,7 +31,7 @@ from frontend.stream.cursors import Cursor
 from frontend.stream.jsonlines import Format, Line, LineEncoder
 from frontend.stream.selection import Selection, parse_tables
 from frontend.stream.slots import PROGRESS_SECONDS, Slot
-from frontend.stream.tail import JournalTailer
+from frontend.stream.tail import ChangeReader, JournalTailer
 from frontend.stream.webhooks import (
     FAILURES_MAX,
     Failure,
@@ -111,6 +111,9 @@ class WebhookSenders:
     def _active(self) -> dict[tuple[str, int], Slot]:
         return {(slot.name, slot.created_us): slot for slot in self._slots.all() if slot.is_active_webhook}
 
+    def _sender(self, slot: Slot, session: aiohttp.ClientSession) -> WebhookSender:
+        return WebhookSender(self._services, self._tail, slot, session, self._version, self._is_in_charge)
+
     def _reconcile(self, session: aiohttp.ClientSession) -> None:
         """Start a sender for each active webhook that lacks one, and cancel all other senders."""
         wanted = self._active() if self._is_in_charge() and not self._services.sessions.draining else {}
@@ -118,7 +121,7 @@ class WebhookSenders:
             self._working.pop(key)[1].cancel()
         for key, slot in wanted.items():
             if key not in self._working or self._working[key][1].done():
-                sender = WebhookSender(self._services, self._tail, slot, session, self._version, self._is_in_charge)
+                sender = self._sender(slot, session)
                 self._working[key] = sender, asyncio.create_task(sender.run())
 
 
@@ -171,18 +174,22 @@ class WebhookSender:
             await self._note(self._webhook.attempts, truncated(str(error)))
         except Exception:
             logger.exception("the sender of webhook %s failed", self._slot.name)
+            await self._note(self._webhook.attempts, "internal error; see the log")
         # Such errors rarely pass by themselves, so a node that can sleep need not stay awake for the restart.
         self._retry_at = time.monotonic() + RETRY_SECONDS_MAX
         await asyncio.sleep(RESTART_SECONDS)
 
-    async def _deliver_all(self) -> None:
+    def _open(self, position: int, begin: Cursor) -> tuple[LineEncoder, ChangeReader]:
+        """Return the encoder and the reader for the changes after `begin`, the first of which is at `position`."""
         hook, tail = self._webhook, self._tail
         tables = parse_tables(hook.tables) if hook.tables else None
         selection = Selection(tail.view, LoggedIn(self._slot.owner, self._slot.database), tables)
-        begin = Cursor(self._slot.confirmed_lsn - 1)
         encoder = LineEncoder(Format(hook.form), selection, begin, self._version)
-        position = await waiting.call(position_at_lsn, tail.log, self._slot.confirmed_lsn)
-        follower = tail.follow(position, self._slot.database, before_images=True, tables=tables)
+        return encoder, tail.follow(position, self._slot.database, before_images=True, tables=tables)
+
+    async def _deliver_all(self) -> None:
+        position = await waiting.call(position_at_lsn, self._tail.log, self._slot.confirmed_lsn)
+        encoder, follower = self._open(position, Cursor(self._slot.confirmed_lsn - 1))
         try:
             while True:
                 parts = await follower.next(PROGRESS_SECONDS)
@@ -214,21 +221,28 @@ class WebhookSender:
             attempts += 1
             if attempts >= self._webhook.attempts_max and await self._store_failure(identifier, body, attempts, error):
                 return
-            await self._note(attempts, error)
-            pause = min(RETRY_SECONDS * 2 ** min(attempts - 1, 20), RETRY_SECONDS_MAX) * random.uniform(0.8, 1.2)
-            self._retry_at = time.monotonic() + pause
-            await asyncio.sleep(pause)
-            self._retry_at = 0.0
+            await self._back_off(attempts, error)
         self._has_delivered = True
+
+    async def _back_off(self, attempts: int, error: str) -> None:
+        """Record a failed attempt, and wait for the next one."""
+        await self._note(attempts, error)
+        pause = min(RETRY_SECONDS * 2 ** min(attempts - 1, 20), RETRY_SECONDS_MAX) * random.uniform(0.8, 1.2)
+        self._retry_at = time.monotonic() + pause
+        await asyncio.sleep(pause)
+        self._retry_at = 0.0
+
+    def _require_charge(self) -> None:
+        slot = self._slots.find(self._slot.name)
+        if not self._is_in_charge() or slot is None or slot.created_us != self._slot.created_us:
+            raise asyncio.CancelledError  # another node has taken over, or the webhook was dropped
 
     async def _post(self, identifier: str, body: bytes) -> str | None:
         """Send one signed POST request. Return None on a 2xx response, or else a description of the error.
 
         A redirect counts as an error, because the message was signed for the configured URL.
         """
-        slot = self._slots.find(self._slot.name)
-        if not self._is_in_charge() or slot is None or slot.created_us != self._slot.created_us:
-            raise asyncio.CancelledError  # another node has taken over, or the webhook was dropped
+        self._require_charge()
         timestamp = int(time.time())
         headers = {
             "webhook-id": identifier,

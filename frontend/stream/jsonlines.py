@@ -137,7 +137,23 @@ class LineEncoder:
         return self._changes.rows(commit, relation, catalog, rows)
 
 
-SUSPENDABLE.add(LineEncoder.encode, LineEncoder.rows)
+class ClusterEncoder(LineEncoder):
+    """Encodes the changes of all databases after `behind` in DSQL's format, for a consumer that is not a role."""
+
+    def __init__(self, cluster: str, behind: Cursor) -> None:
+        self._behind = behind
+        self._changes = _Envelopes(Format.DSQL, "1.0", cluster)
+
+    def encode(self, part: Part) -> Sequence[Line]:
+        """Return the lines for a part that has not been filtered to one database. No privileges are checked."""
+        lines: list[Line] = []
+        for each in map(part.of, {change.relation.database for change in part.changes}):
+            changes = [change for change in each.changes if change.lsn > self._behind.lsn]
+            lines += self._changes.encode(each, changes, (), ())
+        return lines
+
+
+SUSPENDABLE.add(LineEncoder.encode, LineEncoder.rows, ClusterEncoder.encode)
 
 
 def heartbeat(cursor: Cursor, commit: CommitPoint, complete_until: int | None) -> Line:
@@ -274,7 +290,8 @@ def _readable(content: bytes) -> str | bytes:
 class _Envelopes:
     """Encodes one line per change, in the envelope of Debezium or Aurora DSQL."""
 
-    def __init__(self, form: Format, version: str) -> None:
+    def __init__(self, form: Format, version: str, cluster: str = "boreal") -> None:
+        self._cluster = _encode(cluster)
         self._is_dsql = form is Format.DSQL
         self._encoders = ObjectEncoders(Mapping.DSQL if self._is_dsql else Mapping.DEBEZIUM)
         self._version = _encode(version)
@@ -371,8 +388,9 @@ class _Envelopes:
 
     def _dsql_source(self, catalog: Catalog, commit_ts: int, txid: int, relation: StreamedRelation) -> bytes:
         shown = base64.b32encode(txid.to_bytes(8, "big")).rstrip(b"=").lower()
-        return b'{"version":%b,"ts_ms":%d,"ts_ns":%d,"txId":"%b",%b,"db":%b,"cluster":"boreal"}' % (
+        return b'{"version":%b,"ts_ms":%d,"ts_ns":%d,"txId":"%b",%b,"db":%b,"cluster":%b}' % (
             self._version, commit_ts // 1000, commit_ts * 1000, shown, _named(relation), _encode(catalog.database.name),
+            self._cluster,
         )  # fmt: skip
 
     def _dsql(self, part: Part, change: Change, now: int) -> Line:

@@ -88,7 +88,7 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
     @property
     def is_active_webhook(self) -> bool:
         """Check whether this is a webhook that should be sending."""
-        return bool(self.definition) and not (self.is_paused or self.lost)
+        return self.plugin == "webhook" and bool(self.definition) and not (self.is_paused or self.lost)
 
 
 encode_slot = msgspec.msgpack.Encoder().encode
@@ -387,6 +387,9 @@ class Slots:
 
         This checks `held`, which is more current than the row for local sessions.
         """
+        if slot.definition and slot.plugin != "webhook":
+            hint = "DeleteStream drops the stream and its slot."
+            raise SqlError("55006", f'replication slot "{slot.name}" belongs to a stream', hint=hint)
         if slot.definition:
             raise SqlError(
                 "55006",

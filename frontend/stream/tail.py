@@ -74,12 +74,17 @@ class JournalTailer:
     # ── Followers ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def follow(
-        self, position: int, database: int, *, before_images: bool = False, tables: frozenset[TableName] | None = None
+        self,
+        position: int,
+        database: int | None,
+        *,
+        before_images: bool = False,
+        tables: frozenset[TableName] | None = None,
     ) -> ChangeReader:
         """Create and register a change stream reader that receives all transactions from journal `position` on.
 
         Args:
-            database: OID of the database whose changes it receives.
+            database: OID of the database whose changes it receives, or None for all.
             before_images: Whether updates include the complete old row.
             tables: The tables whose changes it needs, or None for all. It may also receive changes to other tables.
         """
@@ -247,7 +252,7 @@ class ChangeReader:
 
     Attributes:
         position: Position of the next transaction, or of the large transaction in progress.
-        database: OID of the database whose changes it receives.
+        database: OID of the database whose changes it receives, or None for all.
         before_images: Whether updates include the complete old row.
         tables: The tables whose changes it needs, or None for all. It may also receive changes to other tables.
         is_at_end: True if the reader has recently caught up with the journal.
@@ -257,7 +262,7 @@ class ChangeReader:
         self,
         tail: JournalTailer,
         position: int,
-        database: int,
+        database: int | None,
         before_images: bool,
         tables: frozenset[TableName] | None = None,
     ) -> None:
@@ -307,7 +312,7 @@ class ChangeReader:
             ReadFailed: No journal member or storage node has answered.
         """
         database = self.database
-        self._batch = [part.of(database) for part in await self._next(seconds_max)]
+        self._batch = [part if database is None else part.of(database) for part in await self._next(seconds_max)]
         return self._batch
 
     async def _next(self, seconds_max: float) -> list[Part]:

@@ -139,10 +139,11 @@ class Statement(NamedTuple):
 
     def applies(self, action: str, cluster_arn: str, context: Context) -> bool:
         """Check whether the statement covers a request."""
+        arns = {cluster_arn, cluster_arn.partition("/stream/")[0]}  # a cluster includes its streams
         return (
             not self.principals.isdisjoint(("*", context["aws:principalaccount"], context["aws:principalarn"]))
             and matches_action(action, self.actions)
-            and any(fnmatchcase(cluster_arn, pattern) for pattern in self.resources)
+            and any(fnmatchcase(arn, pattern) for arn in arns for pattern in self.resources)
             and all(condition.holds(context) for condition in self.conditions)
         )
 

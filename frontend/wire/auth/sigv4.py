@@ -76,10 +76,10 @@ class _Request(NamedTuple):
     headers: Mapping[str, str]
     body: bytes = b""
 
-    def signature(self, secret: str, date: str, region: str) -> str:
+    def signature(self, secret: str, date: str, region: str, service: str = "dsql") -> str:
         headers = "".join(f"{name}:{' '.join(value.split())}\n" for name, value in self.headers.items())
         lines = (self.method, quote(self.path), _encode(self.query), headers, ";".join(self.headers), _hash(self.body))
-        scope = _scope(date, region)
+        scope = _scope(date, region, service)
         key = f"AWS4{secret}".encode()
         for part in (*scope.split("/"), "\n".join((ALGORITHM, date, scope, _hash("\n".join(lines).encode())))):
             key = hmac.digest(key, part.encode(), "sha256")
@@ -101,15 +101,27 @@ def create_token(key_id: str, secret: str, region: str, host: str, action: str, 
     return f"{host}/?{_encode(query.items())}&X-Amz-Signature={signature}"
 
 
-def sign_request(key_id: str, secret: str, region: str, method: str, url: str, body: bytes = b"") -> dict[str, str]:
-    """Return the headers (Host, X-Amz-Date and Authorization) that authenticate a request to a percent-encoded URL."""
+def sign_request(
+    key_id: str,
+    secret: str,
+    region: str,
+    method: str,
+    url: str,
+    body: bytes = b"",
+    service: str = "dsql",
+    others: Pairs = (),
+) -> dict[str, str]:
+    """Return the headers (Host, X-Amz-Date and Authorization) that authenticate a request to a percent-encoded URL.
+
+    Args:
+        others: Further headers that the signature covers, with names in lower case.
+    """
     date, parts = _date(time.time()), urlsplit(url)
-    request = _Request(
-        method, parts.path or "/", _decode(parts.query), {"host": parts.netloc, "x-amz-date": date}, body
-    )
+    signed = dict(sorted([("host", parts.netloc), ("x-amz-date", date), *others]))
+    request = _Request(method, parts.path or "/", _decode(parts.query), signed, body)
     authorization = (
-        f"{ALGORITHM} Credential={key_id}/{_scope(date, region)}, SignedHeaders=host;x-amz-date, "
-        f"Signature={request.signature(secret, date, region)}"
+        f"{ALGORITHM} Credential={key_id}/{_scope(date, region, service)}, SignedHeaders={';'.join(signed)}, "
+        f"Signature={request.signature(secret, date, region, service)}"
     )
     return {"Host": parts.netloc, "X-Amz-Date": date, "Authorization": authorization}
 
@@ -208,8 +220,8 @@ def _encode(query: Pairs) -> str:
     return "&".join(map("=".join, sorted((quote(name, safe=""), quote(value, safe="")) for name, value in query)))
 
 
-def _scope(date: str, region: str) -> str:
-    return f"{date[:8]}/{region}/dsql/aws4_request"
+def _scope(date: str, region: str, service: str = "dsql") -> str:
+    return f"{date[:8]}/{region}/{service}/aws4_request"
 
 
 def _date(seconds: float) -> str:

@@ -68,14 +68,16 @@ class Service:
             **{"endpoint_url": self.addresses.api_url, "region_name": self.addresses.region, **options},
         )
 
-    def connect(self, cluster: dict[str, Any], token: str = "") -> psycopg.Connection[tuple[Any, ...]]:
+    def connect(
+        self, cluster: dict[str, Any], token: str = "", database: str = "postgres"
+    ) -> psycopg.Connection[tuple[Any, ...]]:
         """Connect as admin to a cluster that the API has described, by default with a token of the first key."""
         return psycopg.connect(
             host=cluster["endpoint"],
             hostaddr=self.addresses.pg_address,
             port=self.addresses.pg_port,
             user="admin",
-            dbname="postgres",
+            dbname=database,
             password=token or self.client().generate_db_connect_admin_auth_token(cluster["endpoint"]),
             sslmode="verify-full",
             sslrootcert=self.addresses.ca_file,

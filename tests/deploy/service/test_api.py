@@ -30,6 +30,7 @@ from deploy.service.model import OPERATIONS, UNSUPPORTED_MEMBERS
 from frontend.wire.auth.access_keys import ACTIONS
 from frontend.wire.auth.sigv4 import sign_request
 from tests.deploy.service.aws import QUICKLY, Dsql, Service, refused
+from tests.deploy.service.kinesis import stream_request
 
 pytestmark = pytest.mark.xdist_group("service-api")
 
@@ -128,10 +129,6 @@ def test_every_operation_and_member_is_implemented_or_refused_by_name(service: S
         assert (operation.http["method"], operation.http["requestUri"]) == (method, path)
         assert f"`{name}`" in reference
         in_path = dict.fromkeys(re.findall(r"\{(\w+)\}", path), identifier)
-        if request is None:
-            error = refused("ValidationException", f"{name} is not supported", call, **in_path)
-            assert error["reason"] == "unknownOperation"
-            continue
         assert_same_members(operation.input_shape, msgspec.inspect.type_info(request), name)
         for member in members.keys() & UNSUPPORTED_MEMBERS.keys():
             given = {member: example(members[member])}
@@ -226,10 +223,10 @@ def test_another_account_can_do_nothing_with_a_cluster(service: Service, dsql: D
     own = foreign.create_cluster()
     values = {
         "identifier": cluster["identifier"], "resourceArn": cluster["arn"], "tags": {"k": "v"}, "tagKeys": ["k"],
-        "policy": policy("Allow", "*", "dsql:*"),
+        "policy": policy("Allow", "*", "dsql:*"), "streamIdentifier": "s" * 26, **stream_request(cluster, "any"),
     }  # fmt: skip
     for name, operation in OPERATIONS.items():
-        if operation.request is not None and "{" in operation.path:
+        if "{" in operation.path:
             required = foreign.meta.service_model.operation_model(name).input_shape.required_members
             call = getattr(foreign, xform_name(name))
             refused("AccessDeniedException", f"dsql:{name}", call, **{each: values[each] for each in required})
