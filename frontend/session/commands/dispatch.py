@@ -31,6 +31,7 @@ from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast.base import nodes
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
@@ -126,9 +127,11 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
 def _is_tried(client: Client, node: ast.Statement) -> bool:
     """Check whether a statement is DDL that a rollback-only session may run.
 
-    It must be in a transaction block, which excludes all that acts before COMMIT, such as DROP DATABASE … FORCE.
+    Unless the node is disposable, it must be in a transaction block, which excludes all that acts before COMMIT, such
+    as DROP DATABASE … FORCE.
     """
-    return client.block.modes.is_rollback_only and client.block.state.in_block and isinstance(node, DDL_STATEMENTS)
+    is_harmless = client.block.state.in_block or client.services.options.is_disposable
+    return client.context.tries_changes and is_harmless and isinstance(node, DDL_STATEMENTS)
 
 
 def command_name(node: ast.Statement) -> str:
@@ -341,8 +344,11 @@ def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> l
 
 
 def _value(client: Client, argument: ast.Expression, state: ExecutionState, type_oid: int) -> Any:
-    """Evaluate an argument of EXECUTE, cast to the parameter's type."""
-    return client.services.planner.plan_cast(client.context, argument, type_oid).compiled.run_inline(state)[0][0]
+    """Evaluate an argument of EXECUTE, cast to the parameter's type. Raise 0A000 if it has a subquery."""
+    planned = client.services.planner.plan_cast(client.context, argument, type_oid)
+    if any(isinstance(node, ast.Select) for node in nodes(argument)):  # `Runner.transaction_for` has not admitted it.
+        raise SqlError("0A000", "cannot use subquery in EXECUTE parameter")
+    return planned.compiled.run_inline(state)[0][0]
 
 
 def _check_arguments(node: ast.Execute, count: int) -> None:
