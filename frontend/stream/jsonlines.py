@@ -138,22 +138,39 @@ class LineEncoder:
 
 
 class ClusterEncoder(LineEncoder):
-    """Encodes the changes of all databases after `behind` in DSQL's format, for a consumer that is not a role."""
+    """Encodes the changes of all databases after `behind` in DSQL's format, for a consumer that is not a role.
+
+    The consumer gets the lines in any order, and keeps the one with the highest `source.ts_ns` for each key. One
+    transaction can truncate, delete and insert the same key, so the timestamp's last digit orders these operations.
+    """
 
     def __init__(self, cluster: str, behind: Cursor) -> None:
         self._behind = behind
-        self._changes = _Envelopes(Format.DSQL, "1.0", cluster)
+        self._changes = _Envelopes(Format.DSQL, "1.0", cluster, {DELETE: 1, INSERT: 2, UPDATE: 2})
 
     def encode(self, part: Part) -> Sequence[Line]:
         """Return the lines for a part that has not been filtered to one database. No privileges are checked."""
         lines: list[Line] = []
         for each in map(part.of, {change.relation.database for change in part.changes}):
-            changes = [change for change in each.changes if change.lsn > self._behind.lsn]
+            changes = [one for change in each.changes if change.lsn > self._behind.lsn for one in _by_key(change)]
             lines += self._changes.encode(each, changes, (), ())
         return lines
 
 
 SUSPENDABLE.add(LineEncoder.encode, LineEncoder.rows, ClusterEncoder.encode)
+
+
+def _by_key(change: Change) -> tuple[Change, ...]:
+    """Split an update of a row's key into a delete and an insert, because DSQL's updates do not have the old key."""
+    lsn, _, relation, before, after = change
+    if (
+        before is None
+        or after is None
+        or relation.is_full
+        or all(before[n - 1] == after[n - 1] for n in relation.identity)
+    ):
+        return (change,)
+    return Change(lsn, DELETE, relation, before, None), Change(lsn, INSERT, relation, None, after)
 
 
 def heartbeat(cursor: Cursor, commit: CommitPoint, complete_until: int | None) -> Line:
@@ -290,7 +307,10 @@ def _readable(content: bytes) -> str | bytes:
 class _Envelopes:
     """Encodes one line per change, in the envelope of Debezium or Aurora DSQL."""
 
-    def __init__(self, form: Format, version: str, cluster: str = "boreal") -> None:
+    def __init__(
+        self, form: Format, version: str, cluster: str = "boreal", offsets_ns: dict[int, int] | None = None
+    ) -> None:
+        self._offsets_ns = offsets_ns or {}
         self._cluster = _encode(cluster)
         self._is_dsql = form is Format.DSQL
         self._encoders = ObjectEncoders(Mapping.DSQL if self._is_dsql else Mapping.DEBEZIUM)
@@ -386,10 +406,13 @@ class _Envelopes:
 
     # ── Aurora DSQL ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _dsql_source(self, catalog: Catalog, commit_ts: int, txid: int, relation: StreamedRelation) -> bytes:
+    def _dsql_source(
+        self, catalog: Catalog, commit_ts: int, txid: int, relation: StreamedRelation, operation: int = READ
+    ) -> bytes:
+        commit_ns = commit_ts * 1000 + self._offsets_ns.get(operation, 0)
         shown = base64.b32encode(txid.to_bytes(8, "big")).rstrip(b"=").lower()
         return b'{"version":%b,"ts_ms":%d,"ts_ns":%d,"txId":"%b",%b,"db":%b,"cluster":%b}' % (
-            self._version, commit_ts // 1000, commit_ts * 1000, shown, _named(relation), _encode(catalog.database.name),
+            self._version, commit_ts // 1000, commit_ns, shown, _named(relation), _encode(catalog.database.name),
             self._cluster,
         )  # fmt: skip
 
@@ -405,7 +428,7 @@ class _Envelopes:
             b'{"cursor":"%b","type":"full","op":"%b","before":%b,"after":%b,"source":%b,"ts_ms":%d,"ts_ns":%d}'
             % (
                 cursor.encode(), _LETTERS[operation], old, b"null" if after is None else encode(after),
-                self._dsql_source(part.catalog, part.commit_ts, part.txid, relation), now // 1_000_000, now,
+                self._dsql_source(part.catalog, part.commit_ts, part.txid, relation, operation), now // 1_000_000, now,
             ),
         )  # fmt: skip
 

@@ -118,7 +118,11 @@ class Target:
         return stream
 
     def records(self) -> list[Described]:
-        start = {"StreamARN": self.arn, "ShardId": "shardId-000000000000", "ShardIteratorType": "TRIM_HORIZON"}
+        start = {
+            "StreamName": self.arn.partition("/")[2],
+            "ShardId": "shardId-000000000000",
+            "ShardIteratorType": "TRIM_HORIZON",
+        }
         iterator = self._client.get_shard_iterator(**start)["ShardIterator"]
         return [json.loads(each["Data"]) for each in self._client.get_records(ShardIterator=iterator)["Records"]]
 

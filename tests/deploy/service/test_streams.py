@@ -136,6 +136,25 @@ def test_permissions_and_limits(service: Service) -> None:
 
 
 @soak
+def test_the_record_with_the_highest_timestamp_is_the_row(service: Service) -> None:
+    dsql = service.client()
+    target = Target(cluster := dsql.create_cluster())
+    target.attach(dsql)
+    for statement in (
+        "CREATE TABLE t (id int, place int UNIQUE)",
+        "INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)",
+        "ALTER TABLE t ADD PRIMARY KEY (id)",
+        "UPDATE t SET place = -place WHERE id < 3; UPDATE t SET place = 3 + place WHERE id < 3",
+        "UPDATE t SET id = 4 WHERE id = 3",
+    ):
+        run(service, cluster, statement)
+    target.await_rows(4)
+    ordered = sorted(target.records(), key=lambda each: (each["source"]["ts_ns"], each["op"] == "d"))
+    rows = {(each["after"] or each["before"])["id"]: each["after"] for each in ordered}
+    assert {key: row["place"] for key, row in rows.items() if row} == {1: 2, 2: 1, 4: 3}
+
+
+@soak
 def test_no_sql_hides_a_change_from_the_stream(service: Service, aws: Aws) -> None:
     dsql = service.client()
     target = Target(cluster := dsql.create_cluster())
@@ -191,12 +210,14 @@ def test_failures_sleep_and_crashes_lose_nothing_and_a_copy_sends_nothing(tmp_pa
     with Service(tmp_path, idle_seconds=0.5, **ALLOWED) as service:
         await_status(dsql := service.client(), stream, "ACTIVE")
         target.await_rows(*range(1, 1201))
-        copy = wait(dsql, dsql.create_cluster(source=source(cluster, datetime.now(UTC))))
-        assert not dsql.list_streams(clusterIdentifier=copy["identifier"])["streams"]
-        until(lambda: not run(service, copy, SLOTS))
-        (other := Target(copy)).attach(dsql)
-        run(service, copy, "INSERT INTO t VALUES (-1)")
-        assert other.await_rows(-1) == {-1}
+        branch = {"pointInTime": {"sourceClusterIdentifier": cluster["identifier"]}}
+        for origin in (source(cluster, datetime.now(UTC)), branch):
+            copy = wait(dsql, service.client(parameter_validation=False).create_cluster(source=origin))
+            assert not dsql.list_streams(clusterIdentifier=copy["identifier"])["streams"]
+            until(lambda copy=copy: not run(service, copy, SLOTS))
+            (other := Target(copy)).attach(dsql)
+            run(service, copy, "INSERT INTO t VALUES (-1)")
+            assert other.await_rows(-1) == {-1}
         run(service, cluster, "INSERT INTO t VALUES (0)")
         assert -1 not in target.await_rows(0)
         until(lambda: not (directory / "wake-at").exists())
