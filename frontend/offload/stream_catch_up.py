@@ -118,6 +118,7 @@ def _send(
     """
     gc.disable()
     position, database = follower.position, follower.database
+    assert database is not None  # logical replication reads one database
     decoder: Decoder | None = None
     out: list[bytes] = []
     size = byte_count = transactions = non_silent_lsn = decoded_bytes = end_lsn = 0

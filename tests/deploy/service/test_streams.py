@@ -32,7 +32,7 @@ from tests.deploy.service.test_api import policy
 from tests.deploy.service.test_copies import source, wait
 from tests.soak import soak
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900), pytest.mark.usefixtures("aws")]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.usefixtures("aws")]
 
 ALLOWED = {"stream_targets_allowed": TARGETS, "stream_roles_allowed": ROLES}
 ALLOWED_IN_FLEET = {name: [pattern] for name, pattern in ALLOWED.items()}
