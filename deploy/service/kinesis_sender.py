@@ -88,7 +88,8 @@ class KinesisSender(WebhookSender):
         left = deque(b"{" + line.body.partition(b",")[2] for line in lines)  # DSQL has no member "cursor"
         while left:
             await self._until_accepted(lambda: self._put_some(left))
-            self._attempts = 0
+            # Until the slot moves, a success may only repeat what was sent before the previous sender's failures.
+            self._attempts = self._webhook.attempts if self._confirmed == self._slot.confirmed_lsn else 0
 
     async def _note(self, attempts: int, error: str) -> None:
         if error not in get_args(StreamError):  # the status shows only INTERNAL_ERROR

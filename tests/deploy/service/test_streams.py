@@ -174,6 +174,7 @@ def test_no_sql_hides_a_change_from_the_stream(service: Service, aws: Aws) -> No
     assert found == ["c postgres", "c other", "u other", "t other", "c postgres"]
     run(service, cluster, "INSERT INTO t VALUES (5, repeat(chr(1), 2000000))")
     await_status(dsql, stream, "IMPAIRED", "KINESIS_OVERSIZE_RECORD")
+    dsql.delete_stream(**ids(stream))
 
 
 @soak
