@@ -266,6 +266,8 @@ class _ClusterProcess:
         is_led = node.journal.leader_name not in (None, node.journal.name)
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
             self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
+        elif node.member is not None and node.replica.reads.has_lease:
+            self._due_at = now  # a new leader waits for earlier job leases to end, and only then learns what is due
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:

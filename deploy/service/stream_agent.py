@@ -100,7 +100,7 @@ class _StreamSenders(WebhookSenders):
         self._is_sending = False
 
     def due_seconds(self) -> float:
-        if self._sql.config.node.members and not self._is_in_charge():
+        if self._sql.config.node.members and not self._sql.leads():
             return math.inf
         return 0.0 if self._changed_states() else super().due_seconds()
 
