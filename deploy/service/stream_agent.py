@@ -80,7 +80,7 @@ class StreamAgent:
 
     async def credentials(self, stream: str) -> Credentials | StreamError:
         """Ask the service for the credentials of a stream. Raise TimeoutError if it does not answer."""
-        answer = self._wanted[stream] = asyncio.get_running_loop().create_future()
+        answer = self._wanted[stream] = asyncio.Future[Credentials | StreamError]()
         try:
             async with asyncio.timeout(POST_SECONDS_MAX):
                 while not answer.done():
