@@ -142,7 +142,7 @@ class FleetRollout(Remotes):
                 self._restart(name)
             elif self._changed(name):
                 self._write(name, self._texts[name])
-        for each in self._wait(first, _problems).hosts:
+        for each in self._wait(first, lambda status: status.problems).hosts:
             if (each.host.address, each.host.port) not in self._addresses.values():
                 drain = f"boreal fleet drain {each.host.name} --data {DIRECTORY}"
                 self._say(f"note: {each.host.address} is not in the inventory; to retire it, run `{drain}` on a host")
@@ -211,7 +211,7 @@ class FleetRollout(Remotes):
         def obstacles(status: FleetStatus) -> list[str]:
             # An interrupted run may have left this host as the fleet's only problem.
             down = [(each.host.address, each.host.port) for each in status.hosts if not _is_up(each)]
-            return [] if facts.files[UNFINISHED_FILE] and down == [self._addresses[name]] else _problems(status)
+            return [] if facts.files[UNFINISHED_FILE] and down == [self._addresses[name]] else status.problems
 
         self._wait(name, obstacles)
         try:
@@ -293,11 +293,6 @@ class FleetRollout(Remotes):
 
 def _is_up(status: HostStatus) -> bool:
     return status.state in ("up", "full")
-
-
-def _problems(status: FleetStatus) -> list[str]:
-    """Return the reasons not to stop a host. A full host still serves, and may need new settings to have room."""
-    return [each for each in status.problems if not each.endswith(" is full")]
 
 
 def _fingerprint(key: str) -> str:

@@ -396,10 +396,10 @@ class SqlPart(ABC):
 
     @property
     def has_jobs(self) -> bool:
-        """Check whether the cluster has a webhook or an unfinished job, whichever node is in charge of them."""
+        """Check whether the cluster has a webhook, a stream or an unfinished job, whichever node is in charge."""
         services = self.services
-        has_webhook = any(slot.is_active_webhook for slot in services.slots.all())
-        return has_webhook or any(not job.is_over for job, _ in services.index_builds.jobs())
+        delivers = any(slot.definition and not (slot.is_paused or slot.lost) for slot in services.slots.all())
+        return delivers or any(not job.is_over for job, _ in services.index_builds.jobs())
 
     def work_due_seconds(self, idle_since: float = 0.0) -> float:
         """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will.

@@ -51,6 +51,8 @@ from deploy.service.channel import (
 from deploy.service.idle_sessions import IdleSessions
 from deploy.service.node_load import LoadMeter
 from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
+from deploy.service.stream_agent import StreamAgent
+from deploy.service.streams import Grant, StreamOrders
 from deploy.service.wake_file import write_jobs, write_lag, write_position, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
@@ -131,16 +133,18 @@ class _ClusterProcess:
         self._node = node
         self._channel = channel
         self._network = network
+        self._streams = StreamAgent(channel, start.streams)
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
-        self._idle_until = self._active_at = self._demanded_at = 0.0
+        self._idle_until = self._active_at = self._takeover_began = 0.0
         self._sessions = IdleSessions(node, self._take_demand)
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
         self._admitted_count = self._own_bytes = 0
         self._login_at = time.monotonic()
+        self._leader_name: str | None = None
         self._asked: Sleep | None = None
         self.must_stop = self._must_reload = self._has_started = False
         self._changed = asyncio.Event()
@@ -159,11 +163,12 @@ class _ClusterProcess:
             BorealError: The node has failed.
         """
         node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
-        self._login_at = self._demanded_at = time.monotonic()
+        self._login_at = self._takeover_began = time.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
         self._has_started = True
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         loop.add_signal_handler(signal.SIGHUP, node.reload)
+        self._streams.start(node.sql)
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
         meter, load = LoadMeter(node), None
@@ -220,7 +225,7 @@ class _ClusterProcess:
         if self._demand in ("starting", "active"):
             return
         self._idle_until = time.monotonic() + self._linger_seconds
-        self._demanded_at = time.monotonic()
+        self._takeover_began = time.monotonic()
         self._node.hasten_election()
         if self._transition is not None:
             self._transition.cancel()
@@ -278,7 +283,7 @@ class _ClusterProcess:
         node, now = self._node, time.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
-            self._due_at = now + node.work_due_seconds()
+            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:
@@ -300,9 +305,11 @@ class _ClusterProcess:
         if self._sessions.were_active() or has_logins or has_readers:
             self._take_demand()
             self._active_at, self._idle_until = now, now + self._idle_seconds
+        if self._leader_name != self._node.journal.leader_name:
+            self._leader_name, self._takeover_began = self._node.journal.leader_name, now
         # A short gap between two statements must not let another cluster evict this one.
         is_in_use = self._node.has_sessions and now <= self._active_at + self._linger_seconds
-        is_in_use |= self._demand == "active" and now < self._demanded_at + TAKEOVER_SECONDS and self._has_jobs
+        is_in_use |= self._demand == "active" and now < self._takeover_began + TAKEOVER_SECONDS and self._has_jobs
         if is_in_use or self._demand == "starting" or self._due_seconds() <= self._linger_seconds:
             self._take_demand()
             return None
@@ -342,6 +349,8 @@ class _ClusterProcess:
                         client.close()
                 case Cancel() if self._node.listener is not None:
                     self._listener.registry.cancel(message.process_id, message.secret)
+                case StreamOrders() | Grant():
+                    self._streams.receive(message)
                 case Reload():
                     self._must_reload = True  # the node may still be starting
                     self._changed.set()

@@ -30,6 +30,7 @@ import msgspec
 
 from deploy.config import Config, MemberSetting
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import Stream, StreamOrders
 from deploy.service.wake_file import read_wake_time
 from journal.durable_files import fsync_directory
 
@@ -143,6 +144,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
         peer_regions: The regions in which the fleet is to create the peers of a restored cluster.
+        streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
@@ -167,6 +169,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[str, ...] = ()
     witness_region: str = ""
     peer_regions: tuple[str, ...] = ()
+    streams: tuple[Stream, ...] = ()
+    last_stream_number: int = 0
     membership: Membership | None = None
 
     @property
@@ -178,6 +182,16 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     def journal_retention_hours(self) -> float:
         """Return how long the journal keeps events: the recovery period, and at least the day that AS OF can read."""
         return 24.0 * max(self.recovery_days, 1)
+
+    @property
+    def stream_orders(self) -> StreamOrders:
+        """Return what the cluster's process must know about its streams."""
+        streams = tuple([msgspec.structs.replace(each, tags={}) for each in self.streams])
+        return StreamOrders(self.placement or self.identifier, self.last_stream_number, streams)
+
+    def stream(self, identifier: str) -> Stream | None:
+        """Return the stream with this ID, or None."""
+        return next((each for each in self.streams if each.identifier == identifier), None)
 
     def earliest_recoverable(self, now: float) -> float:
         """Return the earliest time that a copy can be made from."""
