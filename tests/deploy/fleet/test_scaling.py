@@ -1,4 +1,4 @@
-"""The scaling policy, stepped once a simulated second against nodes that do at once what the placement says."""
+"""The scaling policy, stepped once a simulated second against nodes that do immediately what the placement says."""
 
 from __future__ import annotations
 
