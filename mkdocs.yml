@@ -26,10 +26,10 @@ nav:
       - docs/tutorial/dsql.md
   - Guides:
       - docs/guides/install.md
-      - docs/guides/deploy.md
-      - docs/guides/scale-out.md
       - docs/guides/serve.md
       - docs/guides/fleet.md
+      - docs/guides/deploy.md
+      - docs/guides/scale-out.md
       - docs/guides/secure.md
       - docs/guides/encryption.md
       - docs/guides/erasure.md
