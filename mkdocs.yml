@@ -26,11 +26,11 @@ nav:
       - docs/tutorial/dsql.md
   - Guides:
       - docs/guides/install.md
-      - docs/guides/deploy.md
-      - docs/guides/scale-out.md
       - docs/guides/serve.md
       - docs/guides/isolation.md
       - docs/guides/fleet.md
+      - docs/guides/deploy.md
+      - docs/guides/scale-out.md
       - docs/guides/secure.md
       - docs/guides/encryption.md
       - docs/guides/erasure.md
@@ -47,6 +47,7 @@ nav:
       - docs/guides/console.md
       - docs/guides/http-sql.md
       - docs/guides/cdc.md
+      - docs/guides/kinesis.md
       - docs/guides/logical-replication.md
       - docs/guides/history.md
       - docs/guides/as-of.md

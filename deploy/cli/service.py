@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
+from deploy.cli.backup import key_option, open_backup, progress_bars, restore_point_option
 from deploy.cli.discovery import Target
 from deploy.cli.errors import CommandError, errors_as_json
 from deploy.cli.options import directory_option, json_option, option
@@ -23,7 +24,8 @@ if TYPE_CHECKING:
 
 Response = dict[str, Any]
 POLL_SECONDS = 0.1
-_TIMES = ("creationTime", "earliestRecoverableTime")
+STREAM_SECONDS_MAX = 300.0
+_TIMES = ("creationTime", "earliestRecoverableTime", "updatedAt")
 
 
 _data = directory_option(
@@ -41,7 +43,7 @@ def service(data: Path | None) -> None:
     The commands find the service and an access key in --data DIR. Without it, they use AWS_ENDPOINT_URL_DSQL,
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION if the first of these is set, or else ./boreal-service.
 
-    CLUSTER is the ID, the endpoint or the ARN of a cluster.
+    CLUSTER is the ID, the endpoint or the ARN of a cluster. The commands for tags also take the ARN of a stream.
     """
 
 
@@ -153,6 +155,46 @@ def create_cluster(
         source=_source(source, at),
         clientToken=client_token,
     )
+    return _wait_until_active(client, cluster)
+
+
+@service.command()
+@click.argument("target")
+@restore_point_option
+@key_option
+@click.option("--peer-region", "peers", multiple=True, metavar="NAME", help="Create a peer there; may be repeated.")
+@click.option("--witness-region", default="", metavar="NAME", help="With one --peer-region: the witness's region.")
+@_data
+def restore_cluster(
+    target: str, at: str, key: Path | None, peers: tuple[str, ...], witness_region: str, data: Path | None
+) -> None:
+    """Restore the backup in TARGET as a new cluster, print its ID, and wait until it is ACTIVE.
+
+    The backup may be of any node or cluster. Run the command on the service's host, as its user or as root. In a fleet,
+    the cluster gets the region of that host.
+    """
+    from deploy.backup.encryption import KEYS
+    from deploy.backup.planning import RestorePoint, parse_restore_point
+    from deploy.backup.restore import restore
+    from deploy.service.client import ServiceClient
+    from deploy.service.restores import Request, restoring
+    from deploy.service.settings import ServiceSettings
+
+    point = parse_restore_point(at) if at else RestorePoint()
+    client = ServiceClient.find(data := data or ServiceSettings().directory)
+    backup = open_backup(target, key=key).with_kms_keys()
+    with (
+        restoring(data, Request(client.key_id, peers, witness_region)) as (identifier, config),
+        progress_bars() as bars,
+    ):
+        if backup.items(KEYS) and not config.encryption.kms_key:
+            click.echo("warning: a KMS key protects the backup, but the service has no kms_key", err=True)
+        restore(backup, config, point, is_recent=False, progress=bars)
+    click.echo(identifier)
+    _wait_until_active(client, client.call("GetCluster", identifier=identifier))
+
+
+def _wait_until_active(client: ServiceClient, cluster: Response) -> Response:
     while cluster["status"] == "CREATING":
         time.sleep(POLL_SECONDS)
         cluster = client.call("GetCluster", identifier=cluster["identifier"])
@@ -260,6 +302,61 @@ def get_cluster_policy(client: ServiceClient, identifier: str) -> Response:
 def delete_cluster_policy(client: ServiceClient, identifier: str, expected_version: str | None) -> Response:
     """Remove a cluster's policy."""
     return client.call("DeleteClusterPolicy", identifier=identifier, expectedPolicyVersion=expected_version)
+
+
+@_verb(lambda stream: [stream["streamIdentifier"]])
+@_cluster
+@click.option("--target", required=True, metavar="ARN", help="Kinesis data stream that receives the changes.")
+@click.option("--role", required=True, metavar="ARN", help="IAM role that may write to the target.")
+@click.option("--tag", "tags", multiple=True, metavar="KEY=VALUE", help="Tag of the stream; may be repeated.")
+@click.option("--client-token", metavar="TEXT", help="Repeating the command with this text creates no second stream.")
+def create_stream(
+    client: ServiceClient, identifier: str, target: str, role: str, tags: tuple[str, ...], client_token: str | None
+) -> Response:
+    """Stream a cluster's changes to Kinesis, wait until the stream is ACTIVE, and print its ID."""
+    stream = client.call(
+        "CreateStream",
+        clusterIdentifier=identifier,
+        targetDefinition={"kinesis": {"streamArn": target, "roleArn": role}},
+        ordering="UNORDERED",
+        format="JSON",
+        tags=_tags(tags),
+        clientToken=client_token,
+    )
+    deadline = time.monotonic() + STREAM_SECONDS_MAX
+    while stream["status"] == "CREATING" and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+        stream = client.call("GetStream", clusterIdentifier=identifier, streamIdentifier=stream["streamIdentifier"])
+    if stream["status"] != "ACTIVE":
+        reason = f": {stream['statusReason']['error']}" if "statusReason" in stream else ""
+        raise CommandError(
+            f"stream {stream['streamIdentifier']} is {stream['status']}{reason}",
+            "The service's log has the cause. Correct it, or run `boreal service delete-stream`.",
+        )
+    return stream
+
+
+@_verb(lambda response: [stream["streamIdentifier"] for stream in response["streams"]])
+@_cluster
+def list_streams(client: ServiceClient, identifier: str) -> Response:
+    """Print the IDs of a cluster's streams."""
+    return client.call("ListStreams", clusterIdentifier=identifier)  # one page holds more than a cluster can have
+
+
+@_verb()
+@_cluster
+@click.argument("stream")
+def get_stream(client: ServiceClient, identifier: str, stream: str) -> Response:
+    """Show the status, target and tags of the stream with the ID STREAM."""
+    return client.call("GetStream", clusterIdentifier=identifier, streamIdentifier=stream)
+
+
+@_verb()
+@_cluster
+@click.argument("stream")
+def delete_stream(client: ServiceClient, identifier: str, stream: str) -> Response:
+    """Delete the stream with the ID STREAM, even if it has not delivered all changes."""
+    return client.call("DeleteStream", clusterIdentifier=identifier, streamIdentifier=stream)
 
 
 def _variables(client: ServiceClient, identifier: str, user: str, database: str) -> dict[str, str]:

@@ -19,9 +19,10 @@ from deploy.fleet.placement import with_node
 from deploy.fleet.registry import MEMBERS
 from deploy.fleet.state import Changes, Host, Node, Placement, Row, Slot
 from deploy.fleet.tasks import EXPECTED, Tasks
-from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership, new_identifier
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import StreamReport
 from deploy.service.supervisor import Supervisor
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from journal.remote.channel import Kind
@@ -36,9 +37,26 @@ RETIRE = Kind[tuple[str, int], bool]("retire")
 
 
 def member_setting(placement: Placement, node: Node, host: Host) -> MemberSetting:
-    """Return a node's name and address. The first node has the default name, so a single node can become it."""
+    """Return a node's name and address."""
     address = f"{placement.journal}-{node.number}@{host.address}"
-    return MemberSetting(f"node-{node.number}", address, host.port, node.slot.role == "witness")
+    return MemberSetting(node.name, address, host.port, node.slot.role == "witness")
+
+
+def adoption(record: Cluster, host: str) -> Changes:
+    """Return the records that make a host's single node the founder of a replicated cluster."""
+    key = record.identifier
+    regions = {key: record.region} | {new_identifier(): region for region in record.peer_regions}
+    slots = [Slot(region, "full", name) for name, region in regions.items()]
+    if record.witness_region:
+        slots.append(Slot(record.witness_region, "witness", key))
+    placement = Placement(key, tuple(slots * MEMBERS if len(slots) == 1 else slots))
+    changes: Changes = {("placement", key): with_node(placement, host, slots[0], is_founder=True)}
+    for name, region in regions.items():
+        peers = tuple(sorted(regions.keys() - {name}))
+        changes["cluster", name] = replace(
+            record, identifier=name, region=region, placement=key, peers=peers, peer_regions=()
+        )
+    return changes
 
 
 class LocalNodes:
@@ -69,11 +87,14 @@ class LocalNodes:
             self._identifiers.setdefault(record.placement, set()).add(record.identifier)
         self._stale = {*self._state.placements, *self._identifiers} - {""}
         self._are_keys_stale = True
+        self._unapplied: set[str] = set()
         self._wake = tasks.repeat("update this host's clusters", self._apply)
         control.on_rows.append(self._on_rows)
         links.on_change.append(self._hold)
         links.serve(RETIRE, self._retire)
         supervisor.on_demand = self._announce_demand
+        self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
+        lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
 
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""
@@ -84,8 +105,18 @@ class LocalNodes:
                 return identifier
         return None
 
+    def failing(self, damaged: set[str]) -> frozenset[str]:
+        """Return `Presence.failing`, given the identifiers of the nodes whose files are damaged."""
+        records = filter(None, map(self._store.get, self._supervisor.failing | damaged))
+        members = [each for each in records if each.membership is not None and each.membership.is_member]
+        return frozenset(self._unapplied.union(each.placement for each in members))
+
+    def add_unplaced(self, identifier: str) -> None:
+        """Include a new local cluster in `contributions`."""
+        self._identifiers.setdefault("", set()).add(identifier)
+
     def contributions(self) -> Changes:
-        """Return what only this host knows: changed access keys, and the clusters that it had before it joined."""
+        """Return what only this host knows: changed access keys, and clusters from before it joined or from backups."""
         state, region = self._state, self._settings.region
         changes: Changes = {
             ("key", key.id): key
@@ -95,11 +126,9 @@ class LocalNodes:
         unplaced = self._identifiers.get("", set()).difference(state.clusters).difference(state.deleted)
         records = [each for each in map(self._store.get, unplaced) if each and each.status in ("ACTIVE", "FAILED")]
         for record in records[:ADOPTIONS_MAX]:
-            key, slot = record.identifier, Slot(region, "full", record.identifier)
-            changes["cluster", key] = replace(record, region=region, placement=key)
-            changes["placement", key] = with_node(
-                Placement(key, (slot,) * MEMBERS), self._links.name, slot, is_founder=True
-            )
+            # Only a restored cluster has a region already. Like a copy, it takes no clients until it is replicated.
+            status = "CREATING" if record.region else record.status
+            changes |= adoption(replace(record, region=region, status=status), self._links.name)
         return changes
 
     async def _retire(self, request: tuple[str, int]) -> bool:
@@ -116,6 +145,18 @@ class LocalNodes:
             if self._store.get(record.identifier) is record:
                 await self._store.save(replace(record))
         self._hold()
+
+    def _group(self, key: str) -> list[Cluster]:
+        """Return the clusters that share the journal of a placement."""
+        clusters = self._state.clusters
+        return [clusters[each] for each in (key, *clusters[key].peers)] if key in clusters else []
+
+    def _reported(self, sender: Cluster, report: StreamReport) -> Changes:
+        return {
+            ("cluster", each.identifier): replace(each, streams=streams)
+            for each in self._group(sender.placement)
+            if (streams := report.apply(each.streams)) != each.streams
+        }
 
     def _announce_demand(self) -> None:
         records = filter(None, map(self._store.get, self._supervisor.demanded))
@@ -149,25 +190,32 @@ class LocalNodes:
             self._stale.remove(key)
             try:
                 await self._apply_placement(key)
+                self._unapplied.discard(key)
             except Exception as error:  # on a full disk, a later deletion makes room
                 self._stale.add(key)
+                self._unapplied.add(key)
                 failure = error
             self._hold()
+        if not self._are_keys_stale:
+            self._links.announce(applied_version=version)
         if failure is not None:
             raise failure
-        self._links.announce(applied_version=version)
 
     async def _apply_placement(self, key: str) -> None:
         state, store = self._state, self._store
         if (placement := state.placements.get(key)) is None and key not in state.deleted:
             logger.error("the fleet does not know cluster %s, whose files are kept in %s", key, store.directory(key))
             return
-        nodes = [node for node in placement.nodes if node.host == self._links.name] if placement else []
+        nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
         wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
         present = self._identifiers.setdefault(key, set())
         for identifier in list(present):
             old, new = store.get(identifier), wanted.get(identifier)
             if old is not None and (new is None or _address(old) != _address(new)):
+                if placement is not None and _is_unknown(old, placement):
+                    raise FileExistsError(
+                        f"the recovered fleet does not know the member in {store.directory(identifier)}"
+                    )
                 async with store.lock(identifier):
                     await self._lifecycle.discard(identifier)
                 present.remove(identifier)
@@ -197,7 +245,12 @@ class LocalNodes:
             await self._store.save(new)
             await self._supervisor.restart(new.identifier)  # it runs as a single node
         else:
-            await self._store.save(new)
+            try:
+                await self._store.save(new)
+            except OSError:
+                if old is not None and old.policy != new.policy:  # it must not admit clients under the old one
+                    await self._supervisor.remove(new.identifier)
+                raise
         self._lifecycle.follow(old, new)
 
     def _record(self, placement: Placement, node: Node) -> Cluster:
@@ -215,8 +268,21 @@ class LocalNodes:
             member_setting(placement, node, hosts[node.host]),
             tuple([member_setting(placement, each, hosts[each.host]) for each in voters]),
         )
+        # The node in charge of jobs delivers the streams of all regions.
+        group = self._group(placement.key) if node.slot.role in ("full", "gateway") else []
+        cluster = replace(
+            cluster,
+            streams=tuple([stream for each in group for stream in each.stream_orders.streams]),
+            last_stream_number=max((each.last_stream_number for each in group), default=0),
+        )
         status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())
+
+
+def _is_unknown(record: Cluster, placement: Placement) -> bool:
+    """Check whether a member was added after this state of its placement, so that it may have the only current data."""
+    own = record.membership
+    return own is not None and own.is_member and own.journal == placement.journal and own.number > placement.last_number
 
 
 def _address(record: Cluster) -> MemberSetting | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import sqlite3
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -57,13 +58,18 @@ class Slot(msgspec.Struct, frozen=True):
 
 
 class Node(msgspec.Struct, frozen=True):
-    """A node of a journal on one host. Its state only moves forward, so an outdated repair step does no harm."""
+    """A node of a journal on one host. A member's state only moves forward, so an outdated repair does no harm."""
 
     number: int
     host: str
     slot: Slot
     state: Literal["joining", "member", "leaving"] = "member"
     is_founder: bool = False
+
+    @property
+    def name(self) -> str:
+        """Return its name in the journal. The first node has the default name, so a single node can become it."""
+        return f"node-{self.number}"
 
     @property
     def identifier(self) -> str:
@@ -77,6 +83,8 @@ class Placement(msgspec.Struct, frozen=True):
     Attributes:
         journal: Its name among its nodes.
         release: The latest release that all its members have run.
+        extras: Its gateways and storage nodes. `nodes` has only the members.
+        last_extra: The number of the latest of those. It is above those of all members, and is never used again.
     """
 
     journal: str
@@ -84,6 +92,13 @@ class Placement(msgspec.Struct, frozen=True):
     nodes: tuple[Node, ...] = ()
     last_number: int = 0
     release: str = ""
+    extras: tuple[Node, ...] = ()
+    last_extra: int = 1000
+
+    @property
+    def all_nodes(self) -> tuple[Node, ...]:
+        """Return the members, gateways and storage nodes."""
+        return self.nodes + self.extras
 
     @property
     def key(self) -> str:
@@ -116,6 +131,7 @@ class State:
 
     def __init__(self, directory: Path, fleet_key: bytes) -> None:
         self.version = 0
+        self._directory = directory
         self.hosts: dict[str, Host] = {}
         self.clusters: dict[str, Cluster] = {}
         self.placements: dict[str, Placement] = {}
@@ -171,6 +187,9 @@ class State:
         return [Row(*each) for each in self._file.execute(query, (version, key, count_max))]
 
     def _write(self, rows: Sequence[Row], generation: int) -> None:
+        if (earlier := self.version >> GENERATION_SHIFT) not in (0, generation):  # it may know more than the recovery
+            with contextlib.closing(sqlite3.connect(self._directory / f"{FILE_NAME}.{earlier}")) as kept:
+                self._file.backup(kept)
         with self._file:
             self._file.execute("DELETE FROM records WHERE version < ?", (generation << GENERATION_SHIFT,))
             self._file.executemany("REPLACE INTO records VALUES (?, ?, ?)", rows)
@@ -182,11 +201,11 @@ class State:
             if (records := self._tables.get(table)) is None:
                 continue  # a later release has added the table
             if isinstance(old := records.pop(name, None), Placement):
-                self.node_counts.subtract(node.host for node in old.nodes)
+                self.node_counts.subtract(node.host for node in old.all_nodes)
             if row.body:
                 body = self._cipher.decrypt(row.body) if table == "key" else row.body
                 records[name] = msgspec.json.decode(body, type=_TYPES[table])
                 if table == "placement":
-                    self.node_counts.update(node.host for node in records[name].nodes)
+                    self.node_counts.update(node.host for node in records[name].all_nodes)
             elif table == "placement":
                 self.deleted.add(name)

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from deploy.admin.api import ControlError, RetentionOrder, send_admin_request
 from deploy.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, Failure, Source
 from deploy.service.isolation import command_environment, read_end
+from deploy.service.stream_host import StreamHost
 from deploy.service.supervisor import Supervisor
 from frontend.errors import SqlError
 from journal.errors import BorealError
@@ -39,7 +40,8 @@ SCRATCH_NAME = "scratch"
 class Lifecycle:
     """Runs at most one background task for each cluster."""
 
-    def __init__(self, store: ClusterStore, supervisor: Supervisor) -> None:
+    def __init__(self, store: ClusterStore, supervisor: Supervisor, streams: StreamHost) -> None:
+        self.streams = streams
         self._store = store
         self._supervisor = supervisor
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -48,6 +50,7 @@ class Lifecycle:
 
     def follow(self, old: Cluster | None, new: Cluster) -> None:
         """Start the work that a saved change calls for. `old` is None for a record that is new or was just loaded."""
+        self.streams.follow(old, new)
         if old is None or old.status != new.status:
             step = {"CREATING": self._copy, "DELETING": self._delete}.get(new.status)
         else:
@@ -64,6 +67,7 @@ class Lifecycle:
     async def stop(self) -> None:
         """Cancel all work. The next start of the service resumes it."""
         await _cancel(list(self._tasks.values()))
+        await self.streams.stop()
 
     async def _run(
         self, step: Callable[[str], Awaitable[None]], identifier: str, previous: asyncio.Task[None] | None
@@ -89,6 +93,8 @@ class Lifecycle:
     async def _set_retention(self, identifier: str) -> None:
         """Tell a running process its new retention. A sleeping cluster gets it from its record when it wakes."""
         cluster = self._store.get(identifier)
+        if cluster is not None and cluster.membership is not None and not cluster.membership.is_member:
+            return
         if cluster is not None and self._supervisor.is_awake(identifier):
             order = RetentionOrder(round(cluster.journal_retention_hours * 3600e6))
             async with self._supervisor.awake(identifier):

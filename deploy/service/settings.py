@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -49,6 +50,7 @@ CLUSTER_TUNABLE = (
     "log_lock_waits",
     "memory_bytes",
     "optimizations_off",
+    "range_bytes_max",
     "slice_ms_max",
     "slot_bytes_max",
     "superuser_reserved_connections",
@@ -106,6 +108,9 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             they are not encrypted.
         kms_keys_allowed: The keys that CreateCluster may name, as patterns in which `*` matches anything and
             `{account}` stands for the caller's account. The service uses them with its own credentials.
+        stream_targets_allowed, stream_roles_allowed: The ARNs of the Kinesis streams and of the IAM roles that streams
+            may use, as patterns like those of `kms_keys_allowed`. The service assumes the roles with its own
+            credentials.
         audit_bytes_max: Maximum size of the audit log of API calls, and of that of logins. The oldest entries are
             removed first.
         backup_target: Bucket URL or directory in which every cluster gets a backup. Empty means no backups.
@@ -122,6 +127,12 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         region_sets: The lists of regions that a multi-region cluster may combine, including its witness. Empty allows
             any. Only the TOML file can set them.
         host_lost_seconds: The members on a host that has been silent for this long are replaced on other hosts.
+        gateways_max, storage_nodes_max: How many gateways and storage nodes a fleet may give a cluster in each of its
+            regions. 0 means none. Gateways need storage nodes.
+        grow_seconds, shrink_seconds: How long a cluster must be busy before it gets another gateway, and how long its
+            load must be low before it loses one.
+        storage_node_bytes: A cluster in a fleet gets two storage nodes per region at this size, and another for each
+            further half of it.
     """
 
     data_directory: str = "./boreal-service"
@@ -149,6 +160,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     clusters_max: Positive = 10_000
     kms_key: str = ""
     kms_keys_allowed: tuple[str, ...] = ()
+    stream_targets_allowed: tuple[str, ...] = ()
+    stream_roles_allowed: tuple[str, ...] = ()
     audit_bytes_max: Annotated[int, Meta(ge=1 << 20)] = 256 << 20
     backup_target: str = ""
     backup_seconds: Annotated[float, Meta(ge=1, le=43_200)] = 3600.0
@@ -162,6 +175,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     availability_zone: Annotated[str, Meta(max_length=64)] = ""
     region_sets: tuple[tuple[str, ...], ...] = ()
     host_lost_seconds: Annotated[float, Meta(ge=1)] = 600.0
+    gateways_max: Annotated[int, Meta(ge=0, le=64)] = 4
+    storage_nodes_max: Annotated[int, Meta(ge=0, le=64)] = 4
+    grow_seconds: Annotated[float, Meta(ge=1)] = 30.0
+    shrink_seconds: Annotated[float, Meta(ge=1)] = 120.0
+    storage_node_bytes: Annotated[int, Meta(ge=1 << 20)] = 16 << 30
 
     @property
     def directory(self) -> Path:
@@ -237,6 +255,17 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             "tls_key_file": str(tls.key_file),
         }
         return load(None, {}, shared, source="cluster_settings")
+
+    def refusal(self, setting: str, account: str, member: str, name: str) -> str:
+        """Return "" if the patterns of a setting allow an account this value of a request's member, or else why not."""
+        if any(fnmatchcase(name, each.replace("{account}", account)) for each in getattr(self, setting)):
+            return ""
+        return f"{member} {name} is not in the service's setting {setting}"
+
+    def stream_refusal(self, account: str, target_arn: str, role_arn: str) -> str:
+        """Return why an account may not have a stream with this target and role, or ""."""
+        for_target = self.refusal("stream_targets_allowed", account, "streamArn", target_arn)
+        return for_target or self.refusal("stream_roles_allowed", account, "roleArn", role_arn)
 
     def endpoint(self, identifier: str) -> str:
         """Return the host name of a cluster."""

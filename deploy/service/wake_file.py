@@ -4,7 +4,7 @@ It holds a Unix time. A process writes 0 before it starts its node. After a clea
 is next due, or deletes the file if none will be. A cluster that was killed is therefore woken immediately.
 
 The empty file `peers-lag` exists if a member may have lacked commits when this node's demand last ended. The file
-`position` has the journal position at its last clean stop. A confined process has the service write all three.
+`position` has the journal position at its last clean stop. A confined process has the service write these files.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from journal.durable_files import replace_file
 NAME: Final = "wake-at"
 LAG_NAME: Final = "peers-lag"
 POSITION_NAME: Final = "position"
-Name = Literal["wake-at", "peers-lag", "position"]
+JOBS_NAME: Final = "has-jobs"
+Name = Literal["wake-at", "peers-lag", "position", "has-jobs"]
 Content = Annotated[str, Meta(pattern=r"^[0-9.]{0,40}\n?\Z")]
 
 
@@ -47,6 +48,12 @@ def read_wake_time(directory: Path) -> float | None:
         return None
     except (OSError, ValueError):
         return 0.0
+
+
+def write_jobs(directory: Path, *, has_jobs: bool) -> None:
+    """Record whether there is work that this member must take over if another one fails. Raise OSError on failure."""
+    if has_jobs != (directory / JOBS_NAME).exists():
+        write_note(directory, JOBS_NAME, "" if has_jobs else None)
 
 
 def write_position(directory: Path, position: int) -> None:
