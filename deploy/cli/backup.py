@@ -21,7 +21,8 @@ from deploy import logs
 from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, key_warning, recorded_address, write_record
 from deploy.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
-from deploy.cli.options import file_option, json_option, option, seconds_option
+from deploy.cli.options import become_account, file_option, json_option, option, seconds_option
+from deploy.confinement import user_of_cluster
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -47,7 +48,14 @@ class DefaultCommandGroup(click.Group):
 
 
 _target = click.argument("address", metavar="TARGET")
-_data = option("--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of the node.")
+_data = option(
+    "--data",
+    "data_directory",
+    default="./boreal-data",
+    metavar="DIR",
+    help="Data directory of the node.",
+    callback=None,
+)
 key_option = file_option(
     "--key",
     help="Secret key for an encrypted backup: a file from `boreal backup key` or age-keygen, or an SSH private key.",
@@ -137,11 +145,13 @@ def take(
     from deploy.backup.listing import exact_time
     from deploy.keys.directory import unlock_for_command
 
+    reachable = _lend_to_account(address, Path(data_directory))
+    become_account(data_directory)
     _refuse_local_cluster(Path(data_directory))
     logs.configure()
     with exit_on_sigterm(), keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
         unlock_for_command(Path(data_directory))
-        taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
+        taker = BackupWriter(open_backup(reachable, recipients), Path(data_directory))
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:
             _take_base(taker, taker.advance)
@@ -157,6 +167,16 @@ def take(
         logger.error("the newest events cannot be restored until a base snapshot has been taken")
     if follow:
         _follow(taker, seconds, record)
+
+
+def _lend_to_account(address: str, data: Path) -> str:
+    """Return an address of the target that works as the user of an isolated cluster, who gets a new directory."""
+    if "://" in address or os.geteuid() or (user_id := user_of_cluster(data.resolve().parent)) is None:
+        return address
+    if not os.path.lexists(address):
+        Path(address).mkdir(0o700, parents=True)
+        os.lchown(address, user_id, user_id)
+    return f"/proc/self/fd/{os.open(address, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)}"
 
 
 def _refuse_local_cluster(directory: Path) -> None:

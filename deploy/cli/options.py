@@ -19,11 +19,11 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 def option(*names: str, **attributes: Any) -> Callable[[Command], Command]:
     """Declare an option as `click.option` does, and show its default in the help."""
     if "--data" in names:
-        attributes["callback"] = _become_account
+        attributes.setdefault("callback", lambda _context, _option, data: become_account(data))
     return click.option(*names, show_default="default" in attributes, **attributes)
 
 
-def _become_account(_context: click.Context, _option: click.Parameter, data: Path | str | None) -> Path | str | None:
+def become_account(data: Path | str | None) -> Path | str | None:
     """Continue as the account's user if `data` is that of an isolated cluster, whose files root must not trust."""
     if data is not None and not confinement.current:
         directory = Path(os.path.realpath(data)).parent
