@@ -1,4 +1,4 @@
-"""The scaling policy, stepped once a simulated second against nodes that do at once what the placement says."""
+"""The scaling policy, stepped once a simulated second against nodes that follow the placement immediately."""
 
 from __future__ import annotations
 
