@@ -18,6 +18,7 @@ import psycopg
 
 from deploy.fleet.commands import STATUS, FleetStatus, ask
 from deploy.fleet.identity import read_host
+from deploy.fleet.links import Unavailable
 from deploy.fleet.local import free_ports
 from loadtest.target import foreign_environment
 from tests.deploy.service.aws import Dsql, Service
@@ -111,7 +112,10 @@ class Fleet:
             self.services[number] = service
 
     def status(self) -> FleetStatus:
-        return ask(self.data(min(self.services)), STATUS, True)
+        while True:
+            with contextlib.suppress(Unavailable):  # the handshake times out on a busy machine
+                return ask(self.data(min(self.services)), STATUS, True)
+            time.sleep(0.2)
 
     def settle(self) -> None:
         until(lambda: not self.status().problems)

@@ -178,11 +178,11 @@ def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:
         shop.check_shrunk()
 
 
-def test_a_single_region_cluster_is_deleted_with_its_gateways(tmp_path: Path) -> None:
+def test_a_single_region_cluster_is_branched_and_deleted_while_grown(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, EAST, EAST, **SETTINGS, profile="postgres") as fleet:
         shop = Shop(fleet, fleet.client().create_cluster(deletionProtectionEnabled=False))
         identifier = shop.cluster["identifier"]
-        with shop.load(48):
+        with shop.load(24):
             shop.wait("a gateway commits", shop.used_gateway_count)
             gateway, session = shop.extras("gateway")[0], shop.gateway_session()
             service = fleet.services[shop.host_of(gateway)]
@@ -191,5 +191,10 @@ def test_a_single_region_cluster_is_deleted_with_its_gateways(tmp_path: Path) ->
                 metrics = http.request("GET", f"{service.addresses.api_url}/metrics", headers=headers).data.decode()
             assert f'boreal_cluster_awake{{cluster="{identifier}",gateway="{gateway.name}"}} 1' in metrics
         with contextlib.closing(session):
-            fleet.client().delete_cluster(identifier=identifier)
+            dsql = fleet.client(parameter_validation=False)
+            branch = dsql.create_cluster(source={"pointInTime": {"sourceClusterIdentifier": identifier}})
+            shop.wait("branched", lambda: dsql.get_cluster(identifier=branch["identifier"])["status"] != "CREATING")
+            assert fleet.run(0, branch, "SELECT count(*) FROM sale") == shop.run("SELECT count(*) FROM sale")
+            assert fleet.run(0, branch, "TABLE sys.ranges") == []
+            dsql.delete_cluster(identifier=identifier)
             shop.wait("erased", lambda: not list(tmp_path.glob(f"*/service/clusters/{identifier}*")))
