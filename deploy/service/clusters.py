@@ -13,10 +13,13 @@ a name that ends in `.tmp`, so a crash leaves either a whole cluster or somethin
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import errno
 import logging
+import math
 import os
+import secrets
 import shutil
 import time
 import weakref
@@ -27,6 +30,7 @@ import msgspec
 
 from deploy.config import Config, MemberSetting
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import Stream, StreamOrders
 from deploy.service.wake_file import read_wake_time
 from journal.durable_files import fsync_directory
 
@@ -139,6 +143,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
+        peer_regions: The regions in which the fleet is to create the peers of a restored cluster.
+        streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
@@ -162,6 +168,9 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     placement: str = ""
     peers: tuple[str, ...] = ()
     witness_region: str = ""
+    peer_regions: tuple[str, ...] = ()
+    streams: tuple[Stream, ...] = ()
+    last_stream_number: int = 0
     membership: Membership | None = None
 
     @property
@@ -174,6 +183,16 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         """Return how long the journal keeps events: the recovery period, and at least the day that AS OF can read."""
         return 24.0 * max(self.recovery_days, 1)
 
+    @property
+    def stream_orders(self) -> StreamOrders:
+        """Return what the cluster's process must know about its streams."""
+        streams = tuple([msgspec.structs.replace(each, tags={}) for each in self.streams])
+        return StreamOrders(self.placement or self.identifier, self.last_stream_number, streams)
+
+    def stream(self, identifier: str) -> Stream | None:
+        """Return the stream with this ID, or None."""
+        return next((each for each in self.streams if each.identifier == identifier), None)
+
     def earliest_recoverable(self, now: float) -> float:
         """Return the earliest time that a copy can be made from."""
         return max(self.recoverable_since, now - self.recovery_days * DAY_SECONDS)
@@ -182,6 +201,25 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 def cluster_of(identifier: str) -> str:
     """Return the cluster that a record belongs to. In a fleet, all nodes but full members have records ID-NUMBER."""
     return identifier.partition("-")[0]
+
+
+def new_identifier() -> str:
+    """Return a random cluster ID."""
+    return base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26]
+
+
+def new_cluster(settings: ServiceSettings, account: str, now: float) -> Cluster:
+    """Return the record of a new cluster with the service's defaults."""
+    return Cluster(
+        identifier=new_identifier(),
+        account=account,
+        created_at=round(now, 3),
+        # DSQL's default is 0, but the journal keeps one day in any case.
+        recovery_days=0 if settings.profile == "dsql-strict" else 1,
+        recoverable_since=math.floor(now),
+        kms_key=settings.kms_key,
+        region=settings.region if settings.fleet_host else "",
+    )
 
 
 class ClusterStore:
@@ -218,6 +256,10 @@ class ClusterStore:
     def directory(self, identifier: str) -> Path:
         """Return the directory that holds everything of a cluster."""
         return self._root / identifier
+
+    def unfinished_directory(self, identifier: str) -> Path:
+        """Return the directory that the first `save` of a cluster renames, with any files that are already in it."""
+        return self.directory(identifier).with_suffix(_TEMPORARY)
 
     def node_config(self, cluster: Cluster) -> Config:
         """Return the settings of the cluster's process."""
@@ -308,7 +350,7 @@ def _write(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
 
 def _create(directory: Path, cluster: Cluster) -> None:
     temporary = directory.with_suffix(_TEMPORARY)
-    temporary.mkdir(0o700)
+    temporary.mkdir(0o700, exist_ok=True)
     _write(temporary, cluster, with_policy=True)
     temporary.rename(directory)
     fsync_directory(directory.parent)
