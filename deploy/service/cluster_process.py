@@ -56,7 +56,7 @@ from deploy.service.streams import Grant, StreamOrders
 from deploy.service.wake_file import write_jobs, write_lag, write_position, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
-from journal.errors import BorealError
+from journal.errors import BaseReceived, BorealError
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
 from journal.system import private_bytes
@@ -119,6 +119,8 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             remove_key(data)
         write_position(data.parent, node.journal.position)
         write_wake_time(data.parent, wake_at)
+    except BaseReceived:  # the next process installs the tables that another member has sent
+        wake_at = time.time()
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))
         os._exit(1)
