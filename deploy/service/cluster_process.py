@@ -56,7 +56,8 @@ from deploy.service.streams import Grant, StreamOrders
 from deploy.service.wake_file import write_jobs, write_lag, write_position, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
-from journal.errors import BaseReceived, BorealError
+from journal.errors import BorealError
+from journal.feeds.base_transfer import BaseReceived
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
 from journal.system import private_bytes
