@@ -17,6 +17,7 @@ from frontend.wire.auth.iam import action_for
 
 SERIES_MAX = 200
 """Limit on the counters of one cluster, and on its gauges. A tenant can raise errors with any SQLSTATE."""
+_OTHER_ERRORS: Series = ("boreal_errors_total", (("sqlstate", "other"),))
 
 
 class ClusterActivity:
@@ -32,7 +33,9 @@ class ClusterActivity:
         """Apply a report from the process of a cluster."""
         counters = self._counters[identifier]
         for series, increase in activity.increases:
-            if series in counters or len(counters) < SERIES_MAX:
+            if series not in counters and len(counters) >= SERIES_MAX and series[0] == _OTHER_ERRORS[0]:
+                series = _OTHER_ERRORS
+            if series in counters or len(counters) < SERIES_MAX or series == _OTHER_ERRORS:
                 counters[series] = counters.get(series, 0) + increase
         self._gauges[identifier] = dict(activity.gauges[:SERIES_MAX])
         await self._audit.write(*(self._entry(identifier, *each) for each in activity.logins[:LOGINS_MAX]))

@@ -439,6 +439,9 @@ class SystemInformation(Protocol):
         This may wait for other nodes, so a function that calls it must be registered as blocking.
         """
 
+    def own_login(self) -> SessionRow:
+        """Do what `own_session` does, for a function that shows how the client has connected."""
+
     def own_session(self) -> SessionRow:
         """Describe the calling session."""
 

@@ -490,6 +490,8 @@ class SessionRoutines:
         transaction = state.transaction
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
+            if self._block.draft is not None:
+                self._block.draft.require_indexes_in(self._view, planned.relations)
         self._effects_count += writes
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
@@ -505,6 +507,8 @@ class SessionRoutines:
             raise _not_volatile(planned)
         if self._block.statement.is_nested:
             self._view = self._view or self._block.current().view()
+        if self._view is not None and self._block.draft is not None:
+            self._block.draft.require_indexes_in(self._view, planned.relations)
         return self._view
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:

@@ -389,6 +389,12 @@ class SessionInformation:
             return nodes
         return self._activity.nodes()
 
+    def own_login(self) -> SessionRow:
+        """Describe this session. Raise 0A000 on a disposable node, where a policy would see another connection."""
+        if self._client.services.options.is_disposable:
+            raise unsupported("asking a disposable node how the client has connected")
+        return self.own_session()
+
     def own_session(self) -> SessionRow:
         """Describe this session."""
         return session_row(self._client, is_asking=True)
@@ -532,9 +538,12 @@ class SessionInformation:
 
     def system_user(self) -> str | None:
         """Return SYSTEM_USER. Raise 0A000 if the identity is an external name, which the session does not keep."""
+        self.own_login()
         startup = self._client.connection.startup
         if startup.authentication in ("peer", "cert"):
             raise unsupported(f"SYSTEM_USER after {startup.authentication} authentication")
+        if startup.authentication == "iam" and startup.principal is None:
+            return f"password:{startup.user}"
         return None if startup.authentication == "trust" else f"{startup.authentication}:{startup.user}"
 
     def current_query(self) -> str:

@@ -52,6 +52,7 @@ from frontend.sql.ddl.format_gate import require_readable
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import KEY_SHARE, Transaction
+from frontend.transaction.visibility import Reader
 from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE, UNIQUE_DELETE, UNIQUE_PUT, UPDATE
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
@@ -410,6 +411,20 @@ class CatalogDraft:
             indexes = base.indexes_of(item) if isinstance(item, Table) else ()
             if item is not None and any(each.version > snapshot for each in (item, *indexes)):
                 raise MustRetry
+
+    def require_indexes_in(self, view: Reader, relations: Iterable[tuple[int, int]]) -> None:
+        """Raise 55006 if this transaction has built an index on one of a plan's tables since it opened `view`."""
+
+        def is_newer(index: Index) -> bool:
+            return view.written(object_key(index.oid)) != self._transaction.written(object_key(index.oid))
+
+        for table in [self.catalog.objects.get(oid) for oid, _ in relations]:
+            if isinstance(table, Table) and (table.oid not in self.new_oids or view.written(object_key(table.oid))):
+                for index in filter(is_newer, self.catalog.indexes_of(table)):
+                    message = (
+                        f'a non-volatile function cannot read "{table.name}" in the statement that built "{index.name}"'
+                    )
+                    raise SqlError("55006", message, hint="Call the function in a separate statement.")
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""

@@ -170,6 +170,9 @@ def test_a_disposable_node_lifts_only_the_ban_on_commits() -> None:
         ):
             with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
                 run(dsn, sql)
+        for function in ("inet_client_addr()", "inet_client_port()", "SYSTEM_USER"):  # a policy may depend on them
+            with pytest.raises(psycopg.errors.FeatureNotSupported):
+                run(dsn, f"SELECT {function}")
 
 
 @soak

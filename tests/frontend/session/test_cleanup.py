@@ -361,3 +361,18 @@ def test_a_retry_reads_consumed_changes_again(db: Connection, other: Connection)
     assert result.result().fetchall() == [(4,)]  # Begin, Relation, Insert and Commit
     assert other.execute(count).fetchall() == [(0,)]
     other.execute("SELECT pg_drop_replication_slot('cleanup'); DROP PUBLICATION cleanup")
+
+
+@pytest.mark.parametrize("read", ["SELECT count(*) INTO n FROM x WHERE v = 5", "OPEN c; FETCH c INTO n"])
+def test_a_stable_function_does_not_use_an_index_that_its_view_lacks(db: Connection, read: str) -> None:
+    with db.transaction(force_rollback=True):
+        db.execute(f"""
+            CREATE TABLE x (k int PRIMARY KEY, v int); INSERT INTO x VALUES (1, 5);
+            CREATE FUNCTION build() RETURNS void LANGUAGE plpgsql AS 'BEGIN CREATE INDEX ON x (v); END';
+            CREATE FUNCTION counted() RETURNS int STABLE LANGUAGE plpgsql AS
+              'DECLARE c CURSOR FOR SELECT count(*) FROM x WHERE v = 5; n int; BEGIN {read}; RETURN n; END'
+        """)
+        with pytest.raises(errors.ObjectInUse), db.transaction():
+            db.execute("SELECT build(), counted()")
+        db.execute("SELECT build()")
+        assert db.execute("SELECT counted()").fetchall() == [(1,)]

@@ -190,12 +190,12 @@ def difference(left: bytes, right: bytes) -> int:
 
 @scalar("inet_client_addr()", context=True)
 def client_address(context: Context) -> bytes | None:
-    return network.peer_address(context.system.own_session().client_address)
+    return network.peer_address(context.system.own_login().client_address)
 
 
 @scalar("inet_client_port()", context=True)
 def client_port(context: Context) -> int | None:
-    return context.system.own_session().client_port
+    return context.system.own_login().client_port
 
 
 # ── MAC addresses ───────────────────────────────────────────────────────────────────────────────────────────────────
