@@ -76,7 +76,7 @@ class Control:
 
     async def refresh(self) -> None:
         """Bring the copy up to every commit that has been acknowledged. Raise Unavailable if there is no quorum."""
-        reason = "none of its hosts is connected"
+        reason = "none of its hosts has answered"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REFRESH_SECONDS_MAX):
                 while True:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import shutil
 import socket
+import time
 from collections.abc import Callable, Collection, Sequence
 
 import msgspec
@@ -39,6 +40,8 @@ CATCH_UP_SECONDS_MAX = 3.0
 """How long a host that restarts looks for revocations that it has missed before it serves clients."""
 FREE_BYTES_MIN = 256 << 20
 """A host with less free space gets no new nodes."""
+WAKING_SECONDS = 15.0
+"""For this long, a node that wakes does not make its host `starting`, unless the host was that young itself."""
 _LISTED_MAX = 3
 _WARNINGS = Kind[bool, list[str]]("warnings")
 _IS_READY = Kind[bool, bool]("is ready")
@@ -64,6 +67,7 @@ class FleetHost:
         self.on_regions: Callable[[], None] = lambda: None
         self._regions: Collection[str] = ()
         self._host_count = host_count
+        self._started_at = time.monotonic()
         self._settings = settings
         self._store = store
         self._maintenance = maintenance
@@ -188,7 +192,9 @@ class FleetHost:
 
     async def _is_ready(self, _: bool) -> bool:
         """Check whether all nodes on this host that should run have a quorum and have caught up."""
-        for identifier in self._nodes.held:
+        for identifier, since in self._nodes.held.items():
+            if since > max(self._started_at + WAKING_SECONDS, time.monotonic() - WAKING_SECONDS):
+                continue  # on a busy host, some cluster is always waking
             try:
                 picture = await asyncio.to_thread(fetch_node_state, self._store.directory(identifier) / DATA_NAME)
                 is_ready = msgspec.json.decode(picture)["status"]["ready"]

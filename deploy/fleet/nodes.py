@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -71,7 +72,7 @@ class LocalNodes:
         supervisor: Supervisor,
         lifecycle: Lifecycle,
     ) -> None:
-        self.held: frozenset[str] = frozenset()
+        self.held: dict[str, float] = {}  # since when, on the monotonic clock
         self._settings = settings
         self._fleet_key = settings.read_fleet_key()
         self._state = control.state
@@ -143,8 +144,9 @@ class LocalNodes:
 
     def _hold(self) -> None:
         demanded = {SYSTEM}.union(*(presence.demanded for presence in self._links.present.values()))
-        self.held = frozenset(each for key in demanded for each in self._identifiers.get(key, ()))
-        self._supervisor.hold(self.held)
+        now = time.monotonic()
+        self.held = {each: self.held.get(each, now) for key in demanded for each in self._identifiers.get(key, ())}
+        self._supervisor.hold(frozenset(self.held))
 
     def _on_rows(self, rows: Sequence[Row]) -> None:
         for row in rows:
