@@ -33,6 +33,13 @@ class Route(NamedTuple):
     region: str
 
 
+async def _open(route: Route) -> PsycopgSession:
+    session = await PsycopgSession.open(route)
+    # The clients record a plain BEGIN as READ COMMITTED, but a login with a token defaults to REPEATABLE READ.
+    await session.fetch("SET default_transaction_isolation = 'read committed'")
+    return session
+
+
 class Load:
     """Runs until `stop`. Half of the clients prefer the first route and half the last."""
 
@@ -57,8 +64,8 @@ class Load:
                 # A pulse stays in its region, or its pauses would include timeouts on the hosts of a lost one.
                 near = [each for each in routes if each.region == routes[0].region]
                 for kind, own, pause_seconds in ((PulseClient, near, 0.1), (KeyedClient, routes, 0.3)):
-                    name, opener = f"{kind.__name__} of {routes[0].name}", PsycopgSession.open
-                    client = kind(name, own, opener, self.recorder, pause_seconds, Random(), lambda: self._is_going)
+                    name = f"{kind.__name__} of {routes[0].name}"
+                    client = kind(name, own, _open, self.recorder, pause_seconds, Random(), lambda: self._is_going)
                     client.keys = self._keys
                     group.create_task(client.run())
 
