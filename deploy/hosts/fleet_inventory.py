@@ -40,9 +40,10 @@ class FleetInventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def kms_packages(self) -> set[str]:
-        """Return the Python packages that the hosts need for their KMS keys."""
+        """Return the Python packages that the hosts need for their KMS keys and streams."""
         keys = [key for each in map(self.service, self.hosts) for key in (each.kms_key, *each.kms_keys_allowed)]
-        return packages_for(keys)
+        has_streams = any(self.service(name).stream_targets_allowed for name in self.hosts)
+        return packages_for(keys) | ({"boto3"} if has_streams else set())
 
     def service(self, name: str) -> ServiceSettings:
         """Return a host's settings, without its seeds. Raise ConfigError if they are invalid."""

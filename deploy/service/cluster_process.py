@@ -49,8 +49,11 @@ from deploy.service.channel import (
     Wake,
 )
 from deploy.service.idle_sessions import IdleSessions
+from deploy.service.node_load import LoadMeter
 from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
-from deploy.service.wake_file import write_lag, write_position, write_wake_time
+from deploy.service.stream_agent import StreamAgent
+from deploy.service.streams import Grant, StreamOrders
+from deploy.service.wake_file import write_jobs, write_lag, write_position, write_wake_time
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
 from journal.errors import BorealError
@@ -71,6 +74,8 @@ LOCK_SECONDS_MAX = 5.0
 """How long to wait for a killed predecessor to release the data directory."""
 PAUSED_SECONDS_MAX = 30.0
 """The interval at which a paused node runs its timers and signal handlers, and sends a heartbeat."""
+TAKEOVER_SECONDS = 8.0
+"""How long a member with jobs keeps its demand. A new leader lets no node run them until old leases have ended."""
 OOM_SCORE_ADJUSTMENT = 500
 
 
@@ -106,7 +111,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
         await reporter.finish()
         with lock(data):
-            for log in ("raft", "events"):
+            for log in ("raft", "events") if config.node.is_member else ():
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
         # Nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user.
         if config.encryption.kms_key:
@@ -128,18 +133,20 @@ class _ClusterProcess:
         self._node = node
         self._channel = channel
         self._network = network
+        self._streams = StreamAgent(channel, start.streams)
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
-        self._idle_until = self._active_at = 0.0
+        self._idle_until = self._active_at = self._takeover_began = 0.0
         self._sessions = IdleSessions(node, self._take_demand)
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
         self._admitted_count = self._own_bytes = 0
         self._login_at = time.monotonic()
+        self._leader_name: str | None = None
         self._asked: Sleep | None = None
-        self.must_stop = self._must_reload = False
+        self.must_stop = self._must_reload = self._has_started = False
         self._changed = asyncio.Event()
         self._receiving = asyncio.create_task(self._receive())
         self._receiving.add_done_callback(lambda _: self._stop())
@@ -156,12 +163,15 @@ class _ClusterProcess:
             BorealError: The node has failed.
         """
         node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
-        self._login_at = time.monotonic()
+        self._login_at = self._takeover_began = time.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
+        self._has_started = True
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         loop.add_signal_handler(signal.SIGHUP, node.reload)
+        self._streams.start(node.sql)
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
+        meter, load = LoadMeter(node), None
         shortest, longest = POLL_SECONDS
         while not self.must_stop and node.fatal is None:
             if self._must_reload:
@@ -179,7 +189,8 @@ class _ClusterProcess:
                     self._begin_transition("ending", self._end_demand())
             if time.monotonic() >= heartbeat_at:
                 private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
-            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused)
+                load = meter.measure()
+            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load)
             if (status != sent or is_refusal) and self._channel.offer(status):
                 sent = status
                 if is_refusal:
@@ -196,15 +207,25 @@ class _ClusterProcess:
             raise node.fatal
         if self._receiving.done():
             self._receiving.result()  # raises the error that ended the task, if there was one
+        self._note_jobs()
         # A transaction that commits during the drain may leave work behind, and members may lack the last commits.
         if self._demand != "none" and (self._sessions or self._has_peers):
             return 0.0
         return self._due_seconds()
 
+    @property
+    def _has_jobs(self) -> bool:
+        return self._has_peers and self._node.sql is not None and self._node.sql.has_jobs
+
+    def _note_jobs(self) -> None:
+        if self._has_peers:
+            write_jobs(Path(self._node.config.node.data_directory).parent, has_jobs=self._has_jobs)
+
     def _take_demand(self) -> None:
         if self._demand in ("starting", "active"):
             return
         self._idle_until = time.monotonic() + self._linger_seconds
+        self._takeover_began = time.monotonic()
         self._node.hasten_election()
         if self._transition is not None:
             self._transition.cancel()
@@ -250,6 +271,7 @@ class _ClusterProcess:
 
     async def _pause(self) -> None:
         node = self._node
+        self._note_jobs()
         node.loop_waiting.stop()
         self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         node.replica.consensus.awaken()
@@ -261,7 +283,7 @@ class _ClusterProcess:
         node, now = self._node, time.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
-            self._due_at = now + node.work_due_seconds()
+            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:
@@ -283,8 +305,11 @@ class _ClusterProcess:
         if self._sessions.were_active() or has_logins or has_readers:
             self._take_demand()
             self._active_at, self._idle_until = now, now + self._idle_seconds
+        if self._leader_name != self._node.journal.leader_name:
+            self._leader_name, self._takeover_began = self._node.journal.leader_name, now
         # A short gap between two statements must not let another cluster evict this one.
         is_in_use = self._node.has_sessions and now <= self._active_at + self._linger_seconds
+        is_in_use |= self._demand == "active" and now < self._takeover_began + TAKEOVER_SECONDS and self._has_jobs
         if is_in_use or self._demand == "starting" or self._due_seconds() <= self._linger_seconds:
             self._take_demand()
             return None
@@ -305,6 +330,8 @@ class _ClusterProcess:
             message, client = await self._channel.receive()
             match message:
                 case None:
+                    if not (self._has_started or self._node.config.node.is_member):
+                        os._exit(0)  # it would wait a minute for members that may be gone, and has nothing to save
                     return
                 case PeerSocket() if client is not None:
                     self._network.adopt(client)
@@ -322,6 +349,8 @@ class _ClusterProcess:
                         client.close()
                 case Cancel() if self._node.listener is not None:
                     self._listener.registry.cancel(message.process_id, message.secret)
+                case StreamOrders() | Grant():
+                    self._streams.receive(message)
                 case Reload():
                     self._must_reload = True  # the node may still be starting
                     self._changed.set()

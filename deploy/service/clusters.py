@@ -30,6 +30,7 @@ import msgspec
 
 from deploy.config import Config, MemberSetting
 from deploy.service.settings import ServiceSettings
+from deploy.service.streams import Stream, StreamOrders
 from deploy.service.wake_file import read_wake_time
 from journal.durable_files import fsync_directory
 
@@ -48,7 +49,13 @@ _TEMPORARY = ".tmp"
 
 Status = Literal["PENDING_SETUP", "CREATING", "ACTIVE", "FAILED", "PENDING_DELETE", "DELETING"]
 """A cluster that sleeps is also ACTIVE, because AWS's waiters accept nothing else."""
-Role = Literal["full", "witness"]
+Role = Literal["full", "witness", "gateway", "storage"]
+_NODE_ROLES = {
+    "full": ("journal", "storage", "frontend"),
+    "witness": ("journal",),
+    "gateway": ("frontend",),
+    "storage": ("storage",),
+}
 
 
 class Membership(msgspec.Struct, frozen=True):
@@ -67,15 +74,20 @@ class Membership(msgspec.Struct, frozen=True):
     members: tuple[MemberSetting, ...]
     credentials: tuple[str, str] = ("", "")
 
+    @property
+    def is_member(self) -> bool:
+        """Check whether the node stores the journal."""
+        return "journal" in _NODE_ROLES[self.role]
+
     def settings(self, directory: Path) -> dict[str, Any]:
         """Return the node settings, given the directory of the node's record."""
         authority, identity = (str(directory / name) for name in CREDENTIAL_NAMES)
         return {
             "cluster": self.journal,
-            "node_id": self.number,
-            "roles": ("journal",) if self.role == "witness" else ("journal", "storage", "frontend"),
+            **({"node_id": self.number} if self.is_member else {"node_name": self.own.name}),
+            "roles": _NODE_ROLES[self.role],
             "members": self.members,
-            "joining": not self.is_founder,
+            "joining": self.is_member and not self.is_founder,
             "peer_host": self.own.host,
             "peer_port": self.own.port,
             "peer_ca_file": authority,
@@ -132,6 +144,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
         peer_regions: The regions in which the fleet is to create the peers of a restored cluster.
+        streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
@@ -156,6 +169,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[str, ...] = ()
     witness_region: str = ""
     peer_regions: tuple[str, ...] = ()
+    streams: tuple[Stream, ...] = ()
+    last_stream_number: int = 0
     membership: Membership | None = None
 
     @property
@@ -168,9 +183,24 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         """Return how long the journal keeps events: the recovery period, and at least the day that AS OF can read."""
         return 24.0 * max(self.recovery_days, 1)
 
+    @property
+    def stream_orders(self) -> StreamOrders:
+        """Return what the cluster's process must know about its streams."""
+        streams = tuple([msgspec.structs.replace(each, tags={}) for each in self.streams])
+        return StreamOrders(self.placement or self.identifier, self.last_stream_number, streams)
+
+    def stream(self, identifier: str) -> Stream | None:
+        """Return the stream with this ID, or None."""
+        return next((each for each in self.streams if each.identifier == identifier), None)
+
     def earliest_recoverable(self, now: float) -> float:
         """Return the earliest time that a copy can be made from."""
         return max(self.recoverable_since, now - self.recovery_days * DAY_SECONDS)
+
+
+def cluster_of(identifier: str) -> str:
+    """Return the cluster that a record belongs to. In a fleet, all nodes but full members have records ID-NUMBER."""
+    return identifier.partition("-")[0]
 
 
 def new_identifier() -> str:
@@ -241,9 +271,9 @@ class ClusterStore:
             **own,
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),
-            cluster_arn=settings.cluster_arn(cluster.account, cluster.identifier),
+            cluster_arn=settings.cluster_arn(cluster.account, cluster_of(cluster.identifier)),
             kms_key=cluster.kms_key,
-            endpoint=settings.endpoint(cluster.identifier),
+            endpoint=settings.endpoint(cluster_of(cluster.identifier)),
             journal_retention_hours=cluster.journal_retention_hours,
         )
 

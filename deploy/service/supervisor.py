@@ -25,12 +25,27 @@ from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from deploy.service.activity import ClusterActivity
-from deploy.service.channel import Activity, Cancel, Client, Demand, PeerSocket, Reload, Sleep, Start, Status, Wake
+from deploy.service.channel import (
+    Activity,
+    Cancel,
+    Client,
+    Demand,
+    NodeLoad,
+    PeerSocket,
+    Reload,
+    Sleep,
+    Start,
+    Status,
+    Wake,
+)
 from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
-from deploy.service.wake_file import LAG_NAME, read_wake_time
+from deploy.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
+from deploy.service.wake_file import JOBS_NAME, LAG_NAME, read_wake_time
 from frontend.errors import SqlError
 from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
 from journal.proposals.transaction_ids import LEASED_NODES
@@ -49,6 +64,8 @@ HELD_MEMORY_FACTOR = 1.5
 """Held nodes are started until all processes together use this multiple of `awake_bytes_max`."""
 PEER_SECONDS_MAX = 1.0
 """How long a peer's connection waits for a process. It may arrive before the hold that starts one."""
+LATE_SECONDS = 5.0
+"""A process that has sent no heartbeat for this long is reported as not ready."""
 _FULL_RETRY_SECONDS = 0.02
 
 
@@ -59,6 +76,7 @@ class _Process(Child):
     demand: Demand = "active"
     is_held: bool = False
     is_paused: bool = False
+    load: NodeLoad | None = None
     key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
 
     @property
@@ -126,8 +144,10 @@ class Supervisor:
     """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind.
 
     Attributes:
+        failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
         demanded: The identifiers of the local nodes that have demand.
         on_demand: Called after `demanded` has changed.
+        on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
     """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
@@ -140,12 +160,14 @@ class Supervisor:
         self._processes: dict[int, _Process] = {}  # by number
         self.demanded: frozenset[str] = frozenset()
         self.on_demand: Callable[[], None] = lambda: None
+        self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
         self._held: frozenset[str] = frozenset()
         self._removed: dict[str, Cluster] = {}
         self._others_stopped_at = time.monotonic()
         self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
         self._scheduled = asyncio.Event()
         self._is_closed = False
+        self.failing: set[str] = set()
         self._last_number = 0
         self._next_start_at = 0.0
         self._timer: asyncio.Handle | None = None
@@ -163,9 +185,22 @@ class Supervisor:
         """Check whether the cluster has a process."""
         return identifier in self._clusters and self._clusters[identifier].process is not None
 
+    def loads(self) -> dict[str, NodeLoad]:
+        """Return the latest reports of the SQL nodes that have peers and are running, by identifier."""
+        late_at = time.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
+        return {
+            identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)
+            for identifier, cluster in self._clusters.items()
+            if (process := cluster.process) and process.load and process.phase != "stopping" and not process.is_paused
+        }
+
     def has_lagging_peers(self, identifier: str) -> bool:
         """Check whether a member may have lacked commits when this node's demand last ended."""
         return (self._store.directory(identifier) / LAG_NAME).exists()
+
+    def has_jobs(self, identifier: str) -> bool:
+        """Check whether the cluster had webhooks or unfinished jobs when this member last stopped or paused."""
+        return (self._store.directory(identifier) / JOBS_NAME).exists()
 
     def hold(self, identifiers: frozenset[str]) -> None:
         """Replace the set of nodes that must run for the sake of others. Ignore those that may not run now."""
@@ -228,6 +263,11 @@ class Supervisor:
             if process_id >> NODE_SHIFT in process.key_numbers and process.demand != "none":
                 process.channel.offer(Cancel(process_id, secret))
 
+    def send(self, identifier: str, message: StreamOrders | Grant) -> None:
+        """Send a message to a node's process, if it has one. A full channel drops a grant, which is requested again."""
+        if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
+            (process.channel.offer if isinstance(message, Grant) else process.channel.send)(message)
+
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""
         for process in self._processes.values():
@@ -241,6 +281,7 @@ class Supervisor:
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier])
         self.activity.forget(identifier)
+        self.failing.discard(identifier)
         if self._stopped_at.get(identifier, math.inf) < math.inf:
             self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
 
@@ -405,7 +446,9 @@ class Supervisor:
             cluster.caller_count > 0 or cluster.due_at <= time.monotonic(),
         )
         stopped_at = self._stopped_at.get(cluster.identifier, self._others_stopped_at)
-        start = Start(config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at)
+        start = Start(
+            config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at, record.stream_orders
+        )
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
@@ -423,12 +466,14 @@ class Supervisor:
     async def _follow(self, cluster: _Cluster, process: _Process) -> None:
         """Apply the messages of a process until it exits."""
         async for message in process.messages():
+            if isinstance(message, StreamReport | GrantWanted):
+                self.on_stream_message(cluster.identifier, message)
             if isinstance(message, Activity):
                 await self.activity.record(cluster.identifier, message)
                 continue
             if isinstance(message, Status) and process.phase != "stopping":
                 process.sleep_at, process.demand = message.sleep_at, message.demand
-                process.is_paused = message.is_paused
+                process.is_paused, process.load = message.is_paused, message.load
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)
                 process.ready_at = min(process.ready_at, time.monotonic())
                 process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
@@ -436,6 +481,8 @@ class Supervisor:
                     process.phase = "serving"
                 if process.takes_clients:
                     cluster.answer(None)
+            if process.is_healthy:
+                self.failing.discard(cluster.identifier)
             self._changed()
         del self._processes[process.number]
         cluster.process = None
@@ -457,6 +504,8 @@ class Supervisor:
     def _failed(self, cluster: _Cluster, reason: str) -> None:
         pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
         cluster.failures += 1
+        if cluster.failures > FAILURES_HIDDEN:
+            self.failing.add(cluster.identifier)
         cluster.not_before = time.monotonic() + pause
         facts = {"cluster": cluster.identifier}
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
