@@ -62,7 +62,7 @@ soak: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'
 	$(BIN)/python -m tests.soak_parts $(PARTS)
 
-# Test installation, upgrade and replacement on three hosts with systemd and sshd (docs/guides/deploy.md). This needs
+# Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/fleet.md). This needs
 # root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
 hosts: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'

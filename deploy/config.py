@@ -449,26 +449,13 @@ class SegmentSettings(msgspec.Struct, frozen=True):
 
 
 class LifecycleSettings(msgspec.Struct, frozen=True):
-    """When a node's processes start and stop.
+    """How a node stops.
 
     Attributes:
         drain_seconds: How long open transactions may take to finish after SIGTERM.
-        idle_exit_seconds: Stop the node after it has had no client for this long, unless an index build or a webhook
-            needs it. Intended for gateways, which systemd restarts on the next connection. 0 disables this.
-        fork_gateways: On a stateless gateway, run as many gateway processes as the load needs, behind the same ports.
-            `idle_exit_seconds` then applies to the last one. Limits such as `connections_max` and `cache_bytes` apply
-            to each. If `peer_port` is set, they use that port and the following ones.
-        gateways_max: With `fork_gateways`, the maximum number of gateway processes. 0 means the number of cores.
-        monitor_port: With `fork_gateways`, a further port on `http_host` for health checks and metrics, which never
-            starts a gateway, as HTTPS on `http_port` does. It serves HTTPS if the node has a certificate, and plain
-            HTTP otherwise. 0 means none.
     """
 
     drain_seconds: Duration = 10.0
-    idle_exit_seconds: Duration = 0.0
-    fork_gateways: bool = False
-    gateways_max: Annotated[int, Meta(ge=0, le=len(LEASED_NODES))] = 0
-    monitor_port: Port = 0
 
 
 class LogSettings(msgspec.Struct, frozen=True):
@@ -618,6 +605,8 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
     """Validate some of the settings and return their converted values. Errors name `source`."""
     for key in values:
         if key not in model.__struct_fields__:
+            if key in ("idle_exit_seconds", "fork_gateways", "gateways_max", "monitor_port"):
+                raise ConfigError(f"{source}: remove {key}: only a fleet starts gateways on demand now")
             close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")
@@ -674,7 +663,7 @@ _MEMBER = re.compile(r"([^=]+)=(\[[^]]+\]|[^:]+):(\d+)(/witness)?")
 def _check_together(config: Config) -> None:
     """Raise ConfigError if settings conflict or a required companion setting is missing."""
     node, access, limits, retention = config.node, config.access, config.limits, config.retention
-    consensus, lifecycle = config.consensus, config.lifecycle
+    consensus = config.consensus
     if bool(access.tls_certificate_file) != bool(access.tls_key_file):
         raise ConfigError("tls_certificate_file and tls_key_file must be set together")
     if config.encryption.kms_key:
@@ -718,11 +707,6 @@ def _check_together(config: Config) -> None:
             "roles: must be one of journal, storage and frontend; or all three; or storage and frontend (a non-voting "
             "follower). For another combination, run one node for each role"
         )
-    if lifecycle.fork_gateways and node.kind != "gateway":
-        raise ConfigError(f"fork_gateways: {node.name} is a {node.kind}; only the role frontend alone can be forked")
-    for key in ("gateways_max", "monitor_port"):
-        if getattr(lifecycle, key) and not lifecycle.fork_gateways:
-            raise ConfigError(f"{key} requires fork_gateways")
     if node.without_tables and node.kind != "member without tables":
         raise ConfigError(f"without_tables: {node.name} is a {node.kind} according to roles and members")
     if not node.members:

@@ -28,7 +28,7 @@ RESTORING_NAME = "restoring"
 """Marker file that exists while a backup is being restored into the directory."""
 
 ASIDE_NAME = "old"
-"""Data that `boreal hosts` has replaced is in DIRECTORY.old or, if the directory is a mount point, in DIRECTORY/old."""
+"""Earlier releases kept replaced data in DIRECTORY.old or, if the directory is a mount point, in DIRECTORY/old."""
 
 DEMO_PREFIX = "boreal-demo-"
 """Begins the name of the temporary data directory of `boreal demo`."""

@@ -71,7 +71,7 @@ def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = F
     """Configure this process to log to standard error.
 
     `audits` enables the audit log. Every record has the fields of `process`, which tell apart the processes that share
-    a log: `cluster` in `boreal serve`, and `gateway` on a gateway host.
+    a log: `cluster` in `boreal serve`.
     """
     is_journal = goes_to_journal(os.environ, sys.stderr.fileno())
     formatter: logging.Formatter

@@ -40,7 +40,6 @@ class PendingConnections:
         self.count_max = count_max
         self.address_count_max = address_count_max
         self.seconds_max = seconds_max
-        self.entered_count = 0
         self._loop = asyncio.get_running_loop()
         self._network_of: dict[PendingConnection, str] = {}
         # Time of each connection's last message, grouped by network. Within a network, the longest idle comes first.
@@ -55,7 +54,6 @@ class PendingConnections:
 
         `address` is the client's numeric IP address, or None for a Unix socket.
         """
-        self.entered_count += 1
         if len(self._network_of) >= self.count_max:
             self.displace()
         network = network_of(address)

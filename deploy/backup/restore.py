@@ -88,14 +88,12 @@ def restore(
     is_recent: bool,
     progress: Progress,
     storage_nodes: Collection[str] = (),
-    is_alone: bool = False,
 ) -> Restored:
     """Create the configured data directory from a backup, up to a restore point.
 
     Args:
         is_recent: Let the restored journal start at the base snapshot (the copy of the tables), omitting older events.
         storage_nodes: The names of the new cluster's storage nodes that restore the tables, if its members have none.
-        is_alone: Make this member the only founder. The others must then be added as new members.
 
     Raises:
         BackupError: The backup is unreadable or cannot reach the restore point, the configuration does not allow a
@@ -105,7 +103,7 @@ def restore(
     """
     node = config.node
     directory = Path(node.data_directory)
-    mark, planned = plan_restore(target, config, restore_point, is_recent, storage_nodes)
+    mark, planned = _plan_restore(target, config, restore_point, is_recent, storage_nodes)
     make_plan = partial(plan, restore_point=restore_point, is_witness=node.is_witness, by_range=bool(storage_nodes))
     shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
@@ -118,8 +116,7 @@ def restore(
             view = stack.enter_context(closing(_begin_view(target, node, planned, progress)))
         log = _read_events(target, config, planned, restore_point, view, progress, make_plan)
         restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
-        members = [each for each in node.members if each.name == node.name or not is_alone]
-        founders = [Peer(each.name, each.host, each.port, each.witness) for each in members]
+        founders = [Peer(each.name, each.host, each.port, each.witness) for each in node.members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
         layout = msgspec.json.encode([*shares.items()]) if shares else b""
         holders = {part.bounds: name for part, name in shares.items()}
@@ -138,7 +135,7 @@ def restore(
         return restored
 
 
-def plan_restore(
+def _plan_restore(
     target: EncryptingTarget,
     config: Config,
     restore_point: RestorePoint,

@@ -399,7 +399,7 @@ def restore(
     """Restore a backup into a new data directory. Start a node on that directory afterward.
 
     To restore a cluster, run this command with the same --at on every host. The restored cluster needs a new
-    `generation` setting. For an inventory, `boreal hosts restore` does all this.
+    `generation` setting.
     """
     from deploy.backup.encryption import KEYS
     from deploy.backup.listing import exact_time

@@ -253,6 +253,32 @@ def member_lead(name: str, data: Path) -> None:
     click.echo(f"{name or 'another member'} is now the leader")
 
 
+@member.command("recover")
+@file_option("--config", "config_file", required=True, help="The member's configuration, with a new `generation`.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def member_recover(config_file: Path, yes: bool) -> None:
+    """Make a stopped member the only voter of a new cluster, after the majority has been lost for good.
+
+    Transactions that had not reached this member are lost. A witness only completes its journal, which you can then
+    back up and restore. See docs/guides/lost-cluster.md.
+    """
+    from deploy.config import load
+    from deploy.node.recovery import recover_member
+
+    config = load(config_file, os.environ, {})
+
+    def confirm(description: str) -> None:
+        click.echo(description)
+        if not yes:
+            click.confirm("Later transactions are lost, even if they were acknowledged. Continue?", abort=True)
+
+    recover_member(config, confirm)
+    if config.node.is_witness:
+        click.echo("the journal is complete: take a backup of this directory, and restore that")
+    else:
+        click.echo(f"{config.node.name} is the only voter of {config.node.peer_cluster}: start it, and add the others")
+
+
 @click.group()
 def storage() -> None:
     """Manage storage nodes. `boreal status` lists them.

@@ -183,11 +183,6 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
             "local clients and uses READ COMMITTED. Restart with --profile, or delete %s if this is intended",
             left,
         )
-    if config.lifecycle.fork_gateways:
-        from deploy.service.gateway_host import run_gateway_host
-
-        run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports)))
-        sys.exit(0)
     import uvloop
 
     sys.exit(uvloop.run(_run(config, prepare)))

@@ -31,7 +31,6 @@ from deploy.cli.serve import serve
 from deploy.config import SECTIONS
 from deploy.monitoring.alerts import rules_file
 from deploy.monitoring.dashboard import dashboard_file
-from deploy.monitoring.host_metrics import HOST_METRICS
 from deploy.monitoring.metrics import METRICS
 from deploy.service.settings import CLUSTER_DEFAULTS, CLUSTER_TUNABLE, ServiceSettings
 from frontend.builtin.procs import SYS_PROCS, signature_of
@@ -224,18 +223,12 @@ def metrics_page() -> str:
         )
         for metric in METRICS
     ]
-    host_rows = [(_code(name), "gauge", text) for name, (text, _) in HOST_METRICS.items()]
     return f"""# Metrics
 
 `GET /metrics` on the HTTP listener returns these metrics in the Prometheus text format. Values are read at scrape time,
 and counters start at 0 when the node starts. `deploy/monitoring/metrics.py` explains how to add a metric.
 
 {_table(("metric", "kind", "labels", "meaning"), rows)}
-
-A host with `fork_gateways` returns these metrics for each of its gateways, with the label `gateway` and up to two
-seconds old, and adds the following.
-
-{_table(("metric", "kind", "meaning"), host_rows)}
 """
 
 

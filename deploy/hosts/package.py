@@ -65,8 +65,7 @@ mkdir -p /etc/sysusers.d /etc/tmpfiles.d /usr/local/bin
 ln -sf /opt/boreal/current/bin/boreal /usr/local/bin/boreal
 ln -sf /opt/boreal/current/systemd/sysusers.conf /etc/sysusers.d/boreal.conf
 ln -sf /opt/boreal/current/systemd/tmpfiles.conf /etc/tmpfiles.d/boreal.conf
-for unit in /opt/boreal/current/systemd/*.service /opt/boreal/current/systemd/*.socket \
-/opt/boreal/current/systemd/*.timer; do
+for unit in /opt/boreal/current/systemd/*.service /opt/boreal/current/systemd/*.timer; do
     ln -sf "$unit" /etc/systemd/system/
 done
 for unit in boreal.service boreal@.service boreal-serve.service boreal-backup.service boreal-backup-expire.service; do

@@ -2,20 +2,18 @@
 
     python3 probe.py REQUEST       REQUEST and the output are JSON
 
-`gather_facts` describes the host. `check_connectivity` listens on the node's future peer port and tries to connect to
+`gather_facts` describes the host. `check_connectivity` listens on the host's future fleet port and tries to connect to
 the other hosts, which reveals obstacles such as firewalls before anything is installed.
 """
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
 import errno
 import fcntl
 import json
 import os
 import platform
-import pwd
 import shutil
 import socket
 import ssl
@@ -39,29 +37,23 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
     data = existing = order["data_directory"]
     while not os.path.isdir(existing):
         existing = os.path.dirname(existing)
-    units = _output("systemctl", "is-active", *order["units"]).split()
-    is_active = bool({"active", "activating", "reloading"}.intersection(units))
+    is_active = _output("systemctl", "is-active", order["unit"]) in ("active", "activating", "reloading")
     return {
         "python": platform.python_version(),
         "interpreters": [f"3.{minor}" for minor in range(11, 20) if os.path.exists(f"/usr/bin/python3.{minor}")],
         "machine": platform.machine(),
         "libc": platform.libc_ver()[1],
-        "is_root": os.geteuid() == 0,
         "has_systemd": os.path.isdir("/run/systemd/system"),
         "has_cpp_library": _loads("libstdc++.so.6"),
         "has_ca_certificates": _has_ca_certificates(),
         "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         "disk_free_bytes": shutil.disk_usage(existing).free,
-        "synchronization_ms": _synchronization_ms(os.path.dirname(existing) if _is_locked(existing) else existing),
+        "synchronization_ms": _synchronization_ms(existing),
         "time": time.time(),
         "clock_is_synchronized": _output("timedatectl", "show", "--property=NTPSynchronized", "--value") == "yes",
         "is_active": is_active,
-        "backup_is_active": _output("systemctl", "is-active", "boreal-backup.service") == "active",
-        "has_data": any(os.path.exists(os.path.join(data, name)) for name in ("journal", "ranges", "clusters")),
-        "encryption": _encryption(data, existing),
-        "data_bytes": int((_output("du", "-sB1", data) or "0").split()[0]),
-        "table_bytes": _size_bytes(os.path.join(data, "view")),
-        "home_of_user": _home("boreal"),
+        "has_data": os.path.exists(os.path.join(data, "clusters")),
+        "can_encrypt": _can_encrypt(existing),
         "release": os.path.basename(_link(order["current"])),
         "releases": os.listdir(order["releases"]) if os.path.isdir(order["releases"]) else [],
         "files": {path: _text(path) for path in order["files"]},
@@ -70,7 +62,7 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
 
 
 def check_connectivity(order: dict[str, Any]) -> dict[str, str]:
-    """Connect to the other hosts' peer ports and return the error for each unreachable host, by name.
+    """Connect to the other hosts' fleet ports and return the error for each unreachable host, by name.
 
     `order["others"]` maps host names to (host, port). If `order["own"]` is set, listen at that address meanwhile, so
     that the other hosts can run the same check.
@@ -139,49 +131,15 @@ def _synchronization_ms(directory: str) -> float:
     return round(1000 * statistics.median(taken), 2)
 
 
-def _encryption(data: str, existing: str) -> str:
-    """Return the state of the data directory, whose nearest existing ancestor is `existing` (see `Facts`)."""
-    descriptor = os.open(existing, os.O_RDONLY)
+def _can_encrypt(directory: str) -> bool:
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
         fcntl.ioctl(descriptor, 0xC0096616, bytearray((24).to_bytes(8, sys.byteorder) + bytes(24)))  # get the policy
     except OSError as error:
-        if error.errno != errno.ENODATA:
-            return "unsupported"
-        if os.path.ismount(data):
-            return "mount point"
-        return "plain" if existing == data and os.listdir(data) else "empty"
+        return error.errno == errno.ENODATA
     finally:
         os.close(descriptor)
-    if existing != data or "user.boreal.key" not in os.listxattr(data):
-        return "foreign"
-    if os.listdir(data) and _is_locked(data):
-        return "locked"
-    return "plain" if os.path.exists(os.path.realpath(data) + ".encrypting") else "encrypted"  # it was interrupted
-
-
-def _is_locked(directory: str) -> bool:
-    """Check whether a directory is encrypted with a key that the kernel lacks."""
-    try:
-        tempfile.TemporaryFile(dir=directory).close()
-    except OSError as error:
-        return error.errno == errno.ENOKEY
-    return False
-
-
-def _size_bytes(directory: str) -> int:
-    """Return the size of a RocksDB directory's table files, or 0 if it does not exist."""
-    total = 0
-    for name in os.listdir(directory) if os.path.isdir(directory) else ():
-        with contextlib.suppress(FileNotFoundError):  # a compaction has replaced it
-            total += os.path.getsize(os.path.join(directory, name)) if name.endswith(".sst") else 0
-    return total
-
-
-def _home(user: str) -> str:
-    try:
-        return pwd.getpwnam(user).pw_dir
-    except KeyError:
-        return ""
+    return False  # it is already encrypted by other means
 
 
 def _link(path: str) -> str:

@@ -6,21 +6,20 @@ necessary. Files are sent on standard input, so no intermediate copies are left 
 
 from __future__ import annotations
 
-import io
 import json
 import shlex
 import shutil
 import subprocess
-import tarfile
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import Any, TypeVar
 
 from journal.errors import BorealError
 
 Answer = TypeVar("Answer")
 
+UNIT = "boreal-serve"
 COMMAND_SECONDS_MAX = 600.0
 CONNECT_SECONDS_MAX = 10
 _PROBE = Path(__file__).with_name("probe.py")
@@ -46,7 +45,7 @@ class Remote:
     """SSH access to one host.
 
     Args:
-        name: Name of the host's node.
+        name: The host's name in the inventory.
         destination: Destination argument for `ssh`.
         sockets: Directory for the control sockets that keep connections open between commands.
     """
@@ -64,11 +63,8 @@ class Remote:
         self._ssh = ["ssh", *(f"-o{key}={value}" for key, value in options.items())]
         self._destination = destination
 
-    def run(self, script: str, given: bytes | IO[bytes] = b"", seconds_max: float | None = COMMAND_SECONDS_MAX) -> str:
+    def run(self, script: str, given: bytes = b"") -> str:
         """Run a shell script as root, with `given` as standard input, and return its standard output.
-
-        Args:
-            seconds_max: None for work that grows with the data. ssh still notices a host that has stopped answering.
 
         Raises:
             RemoteError: The host is unreachable, or the script failed or timed out.
@@ -78,16 +74,15 @@ class Remote:
         try:
             done = subprocess.run(
                 [*self._ssh, self._destination, as_root],
-                input=given if isinstance(given, bytes) else None,
-                stdin=None if isinstance(given, bytes) else given,
+                input=given,
                 capture_output=True,
-                timeout=seconds_max,
+                timeout=COMMAND_SECONDS_MAX,
                 check=False,
             )
         except FileNotFoundError:
             raise RemoteError("the ssh command is missing; run apt-get install openssh-client") from None
         except subprocess.TimeoutExpired:
-            raise RemoteError(f"{self.name}: a command did not finish within {seconds_max:g} s") from None
+            raise RemoteError(f"{self.name}: a command did not finish within {COMMAND_SECONDS_MAX:g} s") from None
         except OSError as error:
             raise RemoteError(f"{self.name}: {error}") from error
         if done.returncode:
@@ -98,7 +93,7 @@ class Remote:
             elif done.returncode == _SSH_FAILED:
                 failure.next_step = (
                     f"Check that `ssh {self._destination} sudo true` works without a password. Choose the user, port "
-                    "and key in ~/.ssh/config, or with the host's `ssh` in the inventory (docs/guides/deploy.md)."
+                    "and key in ~/.ssh/config, or with the host's `ssh` in the inventory (docs/guides/fleet.md)."
                 )
             raise failure
         return done.stdout.decode(errors="replace")
@@ -107,16 +102,6 @@ class Remote:
         """Run `deploy.hosts.probe` on the host and return its JSON output. Raise RemoteError on failure."""
         return self.run(f"exec python3 - {shlex.quote(json.dumps(order))}", _PROBE.read_bytes()).encode()
 
-    def write(self, files: Mapping[str, str], owner: str) -> None:
-        """Write files owned by root and the group `owner`, with mode 0640. Raise RemoteError on failure."""
-        archive = io.BytesIO()
-        with tarfile.open(fileobj=archive, mode="w") as tar:
-            for path, text in files.items():
-                member = tarfile.TarInfo(path.lstrip("/"))
-                member.size, member.mode, member.uname, member.gname = len(text.encode()), 0o640, "root", owner
-                tar.addfile(member, io.BytesIO(text.encode()))
-        self.run("umask 077; exec tar -x -p -C /", archive.getvalue())
-
     def close(self) -> None:
         """Close the persistent SSH connection."""
         if shutil.which("ssh"):
@@ -124,9 +109,7 @@ class Remote:
 
 
 class Remotes:
-    """SSH access to several hosts, given their destinations by name. A subclass names their systemd `units`."""
-
-    units: tuple[str, ...]
+    """SSH access to several hosts, given their destinations by name."""
 
     def __init__(self, destinations: Mapping[str, str], sockets: Path) -> None:
         self.remotes = {name: Remote(name, destination, sockets) for name, destination in destinations.items()}
@@ -146,9 +129,9 @@ class Remotes:
         self.each(Remote.close)
 
     def logs(self, since: str, lines: int) -> list[str]:
-        """Return the most recent lines of all nodes' logs, merged in time order."""
+        """Return the most recent lines of all hosts' logs, merged in time order."""
         command = (
-            f"journalctl --unit={' --unit='.join(self.units)} --no-pager --quiet "
+            f"journalctl --unit={UNIT} --no-pager --quiet "
             f"--output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
         )
 

@@ -61,7 +61,7 @@ class KeyWatch:
             logger.critical("the node is stopping: %s", reason)
             os.chdir("/")
             signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # the node's timers outlive its handlers
-            # This closes all files. Forked workers and gateways get their parent-death signal.
+            # This closes all files. Forked workers get their parent-death signal.
             os.execv(sys.executable, [sys.executable, "-I", "-S", fscrypt.__file__, str(self._directory)])
         finally:
             os._exit(fscrypt.EXIT_KEY)

@@ -166,7 +166,7 @@ def _of_disk(whose: str, disk_ms: float, name: str, cluster: ClusterStatus | Non
 
 def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
     """Yield messages about unreachable voting members and the consequences for the quorum."""
-    # Ignore non-voting members: they may be gateways that stopped because they were idle.
+    # Ignore non-voting members: the quorum does not depend on them.
     others = [member for member in cluster.members if member.name != own_name and member.voter]
     lost = [member for member in others if not member.connected]
     if len(lost) == len(others) > 1:

@@ -50,7 +50,6 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
-        gateways, gateway_load: On a host with `fork_gateways`, its gateway processes and `boreal_gateway_load`.
         problems: Messages about conditions that need an operator's attention.
         storage: The key ranges and the storage nodes, if the cluster has any.
         member_cluster: For a gateway or a storage node, the `cluster` of its `member`. None if that does not answer.
@@ -95,8 +94,6 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     ranges_unreadable: int | None = None
     replicas: int | None = None
     replica_bytes: int | None = None
-    gateways: int | None = None
-    gateway_load: float | None = None
     problems: list[str] = []
     cluster: ClusterStatus | None = None
     storage: Overview | None = None

@@ -54,7 +54,7 @@ _FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log|\d+-\d+\.parquet"
 _OWN_NAMES = (BASE_NAME, COLUMNS_NAME, "journal", "transactions")
 """Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased."""
 _COPY_SUFFIXES = (ASIDE_NAME, "encrypting", "upload")
-"""What `boreal hosts` and an interrupted `boreal key encrypt` append to the name of a data directory."""
+"""What earlier releases and an interrupted `boreal key encrypt` append to the name of a data directory."""
 _ARRIVAL = "the transactions up to that time to arrive"
 _SLOTS = "replication slots or webhooks that have not confirmed older changes"
 

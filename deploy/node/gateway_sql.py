@@ -55,11 +55,6 @@ class GatewayClient(Client):
         context.closing.push_async_callback(self._release)
         await self.log.start()
 
-    @property
-    def name(self) -> str:
-        """Return the gateway's name in its region. The forked gateways of a host share the name of their node."""
-        return f"{self.config.node.name}/{self.context.hosted_as}" if self.context.hosted_as else self.config.node.name
-
     async def _release(self) -> None:
         if self.lifetime.running:
             with contextlib.suppress(TimeoutError):

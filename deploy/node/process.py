@@ -23,8 +23,6 @@ from storage import optimizations
 
 def prepare_process(config: Config, **process: object) -> None:
     """Set up this process to run a node. Log records have the fields of `process`."""
-    if config.lifecycle.fork_gateways:
-        system.require_linux("fork_gateways")
     gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
     system.raise_file_limit()
     os.umask(0o077)

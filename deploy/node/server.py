@@ -26,7 +26,6 @@ import asyncio
 import dataclasses
 import logging
 import math
-import os
 import shutil
 import socket
 import ssl
@@ -88,7 +87,6 @@ from storage.view import StorageView
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
     from deploy.node.sql_part import SqlPart
-    from frontend.http.connections import HandedOver
     from frontend.services.node_state import Services
     from frontend.wire.handover import Client
     from frontend.wire.listener import Listener
@@ -102,9 +100,9 @@ class Node:
     Args:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
-        hosted_as: For a cluster of `boreal serve` or a forked gateway, a number from 1 that distinguishes it from its
-            siblings. Such a node opens no port for clients: its parent passes them (`adopt`, `adopt_http`).
-            Its admin API is a Unix socket in `pg_socket_directory`.
+        hosted_as: For a node of `boreal serve`, a number from 1 that distinguishes it from its siblings. Such a node
+            opens no port for clients: the service passes them (`adopt`). Its admin API is a Unix socket in
+            `pg_socket_directory`.
         network: Replaces the host's network if `environment` is None.
 
     Attributes:
@@ -257,7 +255,7 @@ class Node:
         self._closing.callback(control.close)
         await journal.join()
         if self.sql is not None:
-            pg_host = await self.sql.listen(self._admission, self._tls, lambda: len(self._logged_in()))
+            pg_host = await self.sql.listen(self._admission, self._tls)
             control.open(url, pg_host, self.pg_port)
             self.sql.run()
         journal.run()
@@ -373,22 +371,19 @@ class Node:
         from frontend.http.connections import HandedOver  # already loaded by the fork server
 
         assert self.listener is not None
-        if client.protocol == "https":
-            await self.adopt_http(accepted, HandedOver(client, self.listener.pending_connections))
-        else:
+        if client.protocol != "https":
             await self.listener.adopt(accepted, client)
-
-    async def adopt_http(self, client: socket.socket, handed_over: HandedOver | None = None) -> None:
-        """Serve an HTTP connection that another process has accepted. Calls must not overlap."""
+            return
         if self.http is None:
             self._closing.push_async_callback(self._close_http, [])
-            await self._start_http([], self._control, is_tenant=handed_over is not None)
+            await self._start_http([], self._control)
         assert self.http is not None
-        await self.http.adopt(client, handed_over)
+        await self.http.adopt(accepted, HandedOver(client, self.listener.pending_connections))
 
-    async def _start_http(self, sockets: list[socket.socket], control: Control, *, is_tenant: bool = False) -> None:
+    async def _start_http(self, sockets: list[socket.socket], control: Control) -> None:
         from deploy.node.http import NodeHttpServer
 
+        is_tenant = bool(self._context.hosted_as)
         self.http = NodeHttpServer(self, self._admission, control, self._logged_in, is_tenant=is_tenant)
         await self.http.start(sockets, self._tls)
 
@@ -429,9 +424,9 @@ class Node:
             return "a majority of its members"
         return self.journal.waiting_for or (self.sql.waiting_for if self.sql is not None else "")
 
-    def work_due_seconds(self, idle_since: float = 0.0) -> float:
+    def work_due_seconds(self) -> float:
         """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
-        return self.sql.work_due_seconds(idle_since) if self.sql is not None else math.inf
+        return self.sql.work_due_seconds() if self.sql is not None else math.inf
 
     async def check_ready(self) -> bool:
         """Return `is_ready`, for the HTTP server."""
@@ -558,7 +553,7 @@ async def _check_ports(config: Config) -> None:
     The ports are released again, because clients must be refused, not kept waiting, until the node can serve them.
     """
     addresses = {"http_port": (config.ports.http_host, config.ports.http_port)}
-    if config.node.runs_sql and not config.ports.pg_port_shared and "LISTEN_FDS" not in os.environ:
+    if config.node.runs_sql and not config.ports.pg_port_shared:
         addresses = {"pg_port": (config.ports.pg_host, config.ports.pg_port), **addresses}
     if config.node.members:
         addresses["peer_port"] = config.node.peer_address

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import math
+import os
 import shutil
 import threading
 import time
@@ -17,6 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from deploy import VERSION
@@ -29,7 +31,6 @@ from deploy.node.file_limits import clients_max, descriptor_limit, pending_conne
 from deploy.node.journal_part import JournalPart
 from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE
 from deploy.node.saved_counters import load_counters, save_counters
-from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
 from frontend.columnar.files import ColumnFiles
@@ -67,6 +68,7 @@ from journal.configuration import Peer
 from journal.proposals.transaction_ids import TransactionIds
 from journal.remote.channel import Kind
 from journal.remote.gateway_services import JOB_LEASE_SECONDS, JobLease
+from journal.system import SOCKET_PATH_BYTES_MAX
 from storage.catalog.objects import Locale
 from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
@@ -254,12 +256,8 @@ class SqlPart(ABC):
             watchdog.start(asyncio.get_running_loop())
             self.context.closing.callback(watchdog.stop)
 
-    async def listen(self, admission: Authenticator, tls: ServerTls | None, client_count: Callable[[], int]) -> str:
-        """Start the PostgreSQL listener. Return the directory of its Unix socket, or its host if it has none.
-
-        Args:
-            client_count: Counts the authenticated clients on both ports.
-        """
+    async def listen(self, admission: Authenticator, tls: ServerTls | None) -> str:
+        """Start the PostgreSQL listener. Return the directory of its Unix socket, or its host if it has none."""
         config = self.config
         await self._join_region()
         self.listener = Listener(
@@ -278,17 +276,9 @@ class SqlPart(ABC):
         else:
             with naming("pg_port", config.ports.pg_port):
                 self.port = await self.listener.start(
-                    config.ports.pg_host,
-                    config.ports.pg_port,
-                    shared=config.ports.pg_port_shared,
-                    passed=passed_socket(),
+                    config.ports.pg_host, config.ports.pg_port, shared=config.ports.pg_port_shared
                 )
-        socket_directory = await self._listen_locally(self.listener)
-        if config.lifecycle.idle_exit_seconds:
-            self.context.spawn(
-                end_when_idle(config.lifecycle.idle_exit_seconds, self.listener, client_count, self.work_due_seconds)
-            )
-        return socket_directory or config.ports.pg_host
+        return await self._listen_locally(self.listener) or config.ports.pg_host
 
     async def _join_region(self) -> None:
         """Find the region's lock manager, which must be known before the first client writes."""
@@ -296,7 +286,7 @@ class SqlPart(ABC):
 
     async def _listen_locally(self, listener: Listener) -> str:
         """Listen on the Unix socket and return its directory, or "" if there is no socket."""
-        if (path := unix_socket_path(self.config, self.port)) is None:
+        if (path := _unix_socket_path(self.config, self.port)) is None:
             return ""
         with naming("pg_socket_directory", str(path.parent)):
             await listener.start_unix(str(path))
@@ -401,16 +391,11 @@ class SqlPart(ABC):
         delivers = any(slot.definition and not (slot.is_paused or slot.lost) for slot in services.slots.all())
         return delivers or any(not job.is_over for job, _ in services.index_builds.jobs())
 
-    def work_due_seconds(self, idle_since: float = 0.0) -> float:
-        """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will.
-
-        Args:
-            idle_since: When the last client left, on the monotonic clock. The work is left to another node only if that
-                has certainly been in charge since then, so that it knows of all commits that were made here.
-        """
+    def work_due_seconds(self) -> float:
+        """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if never."""
         services, lease = self.services, self._job_lease
         if lease is not None and not self.is_in_charge():
-            is_left_to_other = lease.refused_at - max(lease.refused_since, idle_since) > 2 * JOB_LEASE_SECONDS
+            is_left_to_other = lease.refused_at - lease.refused_since > 2 * JOB_LEASE_SECONDS
             is_left_to_leader = self.config.node.is_member and self._granting_leader() is None
             if services.region.coordinator is not None or is_left_to_other or is_left_to_leader:
                 return math.inf
@@ -487,3 +472,20 @@ def wire_limits(config: Config) -> WireLimits:
         authentication_seconds_max=config.limits.authentication_seconds,
         authenticating_count_max=pending_connections_max(limit),
     )
+
+
+def _unix_socket_path(config: Config, port: int) -> Path | None:
+    """Return the path of the Unix socket for PostgreSQL clients. Raise ConfigError if a configured one is too long.
+
+    By default the socket is in the data directory, where it gives access to the owner of the data. If that default path
+    is too long, only log a warning and return None, so that the node can still start.
+    """
+    directory = config.ports.pg_socket_directory
+    path = Path(directory or config.node.data_directory).absolute() / f".s.PGSQL.{port}"
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
+        return path
+    message = f"the path of the Unix socket, {path}, is longer than {SOCKET_PATH_BYTES_MAX} bytes"
+    if directory:
+        raise ConfigError(f"pg_socket_directory: {message}")
+    logger.warning("%s; no socket was created; set pg_socket_directory to a shorter path", message)
+    return None

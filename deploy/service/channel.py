@@ -2,7 +2,6 @@
 
     service ──a socket──▶ fork server ──fork──▶ a process that reads `Start` from that socket
     service ──Client, PeerSocket, Wake, Sleep, …, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
-    gateway host ──Accepted, Reload, end of file──▶ gateway ──Forked, Load, Report, Stopping, Stopped──▶ gateway host
 
 End of file asks a cluster to stop, and tells the service that the process has exited. A tenant may have taken over
 its cluster, so the service validates what a cluster sends, and never unpickles it.
@@ -11,7 +10,7 @@ its cluster, so the service validates what a cluster sends, and never unpickles 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Annotated, Literal, get_args
+from typing import Annotated, Literal, get_args
 
 import msgspec
 
@@ -20,11 +19,6 @@ from deploy.confinement import Confinement
 from deploy.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
-
-if TYPE_CHECKING:
-    from prometheus_client.core import Metric
-
-    from deploy.monitoring.status import NodeStatus
 
 BUSY_SHARES = (0.3, 0.7)
 """A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
@@ -35,7 +29,7 @@ MESSAGE_BYTES_MAX = 16 << 20
 
 
 class Start(msgspec.Struct, frozen=True):
-    """Run a cluster or a gateway. This is the first message to a new process.
+    """Run a node. This is the first message to a new process.
 
     Attributes:
         has_demand: False if the node starts only because others hold it.
@@ -188,45 +182,12 @@ class Stopped(msgspec.Struct, frozen=True):
     wake_at: Time | None
 
 
-class Accepted(msgspec.Struct, frozen=True):
-    """Serve the attached client socket, from which nothing has been read."""
-
-    is_http: bool
-
-
-class Load(msgspec.Struct, frozen=True):
-    """A gateway has started. Sent several times a second.
-
-    Attributes:
-        busy: The share, from 0 to 1, of its time or of its connection slots that is in use.
-        client_count: Its connections on both ports, whether or not they have logged in.
-        received_count: How many `Accepted` it has handled. The parent stops it only when no client is on its way.
-        idle_seconds: For how long it has had no session, and has managed no locks for other nodes.
-        due_seconds: The time until a job or a webhook needs it.
-    """
-
-    busy: float = 0.0
-    client_count: int = 0
-    received_count: int = 0
-    idle_seconds: float = 0.0
-    due_seconds: float = 0.0
-    is_lock_manager: bool = False
-    is_ready: bool = False
-
-
-class Report(msgspec.Struct, frozen=True):
-    """What a gateway contributes to its host's /status and /metrics."""
-
-    status: NodeStatus
-    metrics: list[Metric]
-
-
 Message = (
-    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Accepted
-    | Forked | Status | Activity | Load | Report | Stopping | Stopped
+    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep
+    | Forked | Status | Activity | Stopping | Stopped
     | StreamOrders | Grant | StreamReport | GrantWanted
 )  # fmt: skip
-_FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind not in (Start, Report)}
+_FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}
 
 
 def _decode_from_cluster(body: bytes) -> object:

@@ -1,4 +1,4 @@
-"""The parent of the service's clusters, or of a host's gateways. It has imported everything, so they start with a fork.
+"""The parent of the service's clusters. It has imported everything, so they start with a fork.
 
 It has no thread, event loop or open RocksDB, none of which would survive a fork. The kernel kills it when the service
 exits, and its clusters when it exits, so no process outlives a killed service.
@@ -163,7 +163,7 @@ class ForkServer:
         if self._process.has_exited():
             self.close()
             self._spawn()
-        channel, theirs = Channel.pair(PICKLE if start.config.lifecycle.fork_gateways else SERVICE_CODEC)
+        channel, theirs = Channel.pair(SERVICE_CODEC)
         with theirs:
             channel.send(start)
             self._process.channel.offer(True, theirs)
@@ -178,7 +178,6 @@ def main(service: int) -> None:
     """Fork a process for each socket from the parent process `service`, for as long as that lives."""
     gc.disable()
     from deploy.service.cluster_process import run_cluster
-    from deploy.service.gateway_process import run_gateway
     from journal.system.linux import allow_inspection, exit_with_parent
 
     exit_with_parent(service)
@@ -194,16 +193,15 @@ def main(service: int) -> None:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             orders.close()
             start: Start = Channel(end, PICKLE).read()[0]
-            is_gateway = start.config.lifecycle.fork_gateways
             end.setblocking(False)
-            channel = Channel(end, PICKLE if is_gateway else CLUSTER_CODEC)
+            channel = Channel(end, CLUSTER_CODEC)
             channel.offer(Forked(os.getpid()))
             if start.confinement is not None:
                 os.setsid()  # a process may send SIGCONT to any other in its session
                 enter(start.confinement)
                 allow_inspection()  # local commands reach its sockets through /proc
                 exit_with_parent(pid)
-            (run_gateway if is_gateway else run_cluster)(start, channel)
+            run_cluster(start, channel)
         except BaseException:
             traceback.print_exc()
         os._exit(1)

@@ -21,17 +21,17 @@ class LoadMeter:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._batches: dict[int, int] = {}  # by the id() of each connection
-        self._measured = time.monotonic(), runnable_seconds()
+        self._measured = time.monotonic(), _runnable_seconds()
 
     def measure(self) -> NodeLoad | None:
         """Return the load since the last call, or None if the node has no peers or runs no SQL."""
         node, journal, services = self._node, self._node.journal, self._node.services
         if services is None or node.listener is None or not node.config.node.members:
             return None
-        (then, before), (now, after) = self._measured, (time.monotonic(), runnable_seconds())
+        (then, before), (now, after) = self._measured, (time.monotonic(), _runnable_seconds())
         self._measured = now, after
         # The first interval is too short to mean anything.
-        load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), client_count(node), node.is_ready)
+        load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), _client_count(node), node.is_ready)
         connections, earlier = node.listener.connections, self._batches
         self._batches = {id(each): each.batches for each in connections}
         idle_count = sum(each.idle and earlier.get(id(each)) == each.batches for each in connections)
@@ -54,14 +54,14 @@ def _storage_state(node: NodeOverview, overview: Overview) -> StorageState:
     return StorageState(node.replicas, node.is_reachable, node.is_draining, is_complete)
 
 
-def client_count(node: Node) -> int:
+def _client_count(node: Node) -> int:
     """Count a SQL node's connections in both protocols, whether or not they have logged in."""
     assert node.listener is not None
     count = len(node.listener.connections) + len(node.listener.pending_connections)
     return count + (node.http.connection_count if node.http is not None else 0)
 
 
-def runnable_seconds() -> float:
+def _runnable_seconds() -> float:
     """Return the time for which this thread has run or waited for a core, which a host with too few cores needs."""
     waited_ns = 0
     with contextlib.suppress(OSError):  # the kernel may be built without scheduler statistics

@@ -194,7 +194,7 @@ class HttpServer:
                 await asyncio.get_running_loop().create_server(self._admit, sock=each, backlog=BACKLOG)
             )
 
-    async def adopt(self, client: socket.socket, handed_over: HandedOver | None = None) -> None:
+    async def adopt(self, client: socket.socket, handed_over: HandedOver) -> None:
         """Serve a connection that was accepted elsewhere. The server must have started."""
         await asyncio.get_running_loop().connect_accepted_socket(lambda: self._admit(handed_over), client)
 

@@ -89,21 +89,16 @@ class Listener:
         self._shares_port = False
         self._all_left = asyncio.Event()
 
-    async def start(self, host: str, port: int, *, shared: bool = False, passed: socket.socket | None = None) -> int:
+    async def start(self, host: str, port: int, *, shared: bool = False) -> int:
         """Listen on TCP and return the port, which the kernel chooses if `port` is 0.
 
         Args:
             shared: Share the port with other processes on this host (SO_REUSEPORT); the kernel distributes the clients.
-            passed: An existing socket to listen on instead, which its owner keeps open after this listener stops.
         """
-        self._shares_port = shared or passed is not None
-        loop = asyncio.get_running_loop()
-        if passed is not None:
-            server = await loop.create_server(lambda: StartupHandler(self), sock=passed, backlog=BACKLOG)
-        else:
-            server = await loop.create_server(
-                lambda: StartupHandler(self), host, port, backlog=BACKLOG, reuse_port=shared or None
-            )
+        self._shares_port = shared
+        server = await asyncio.get_running_loop().create_server(
+            lambda: StartupHandler(self), host, port, backlog=BACKLOG, reuse_port=shared or None
+        )
         self._servers.append(server)
         return int(server.sockets[0].getsockname()[1])
 
@@ -114,8 +109,8 @@ class Listener:
         Path(path).chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         self._servers.append(server)
 
-    async def adopt(self, accepted: socket.socket, client: Client | None = None) -> None:
-        """Serve a connection that another process has accepted. Without `client`, it must be direct and unread."""
+    async def adopt(self, accepted: socket.socket, client: Client) -> None:
+        """Serve a connection that another process has accepted."""
         await asyncio.get_running_loop().connect_accepted_socket(lambda: StartupHandler(self, client), accepted)
 
     async def drain(self, seconds_max: float) -> int:
@@ -127,7 +122,7 @@ class Listener:
         """
         self.draining = True
         if self._shares_port:
-            self.stop_listening()
+            self._stop_listening()
         for connection in list(self.connections):
             connection.drain()
         interrupted = 0
@@ -143,10 +138,10 @@ class Listener:
                     await asyncio.wait_for(self._all_left.wait(), self.limits.close_seconds_max + 1)
                 except TimeoutError:
                     logger.warning("%d connections did not close", len(self.connections))
-        self.stop_listening()
+        self._stop_listening()
         return interrupted
 
-    def stop_listening(self) -> None:
+    def _stop_listening(self) -> None:
         """Stop accepting connections."""
         for server in self._servers:
             server.close()

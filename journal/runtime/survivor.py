@@ -11,10 +11,9 @@ function can be run again after a crash. All raise CorruptData, NodeFatal or OSE
 from __future__ import annotations
 
 from functools import partial
-from typing import NamedTuple
 
 from journal.adjudication.state_machine import StateMachine
-from journal.configuration import Peer, decode_configuration
+from journal.configuration import Peer
 from journal.environment import Disk
 from journal.event import Block, Event, Fragment, decode_entry
 from journal.feeds.catch_up import CatchUpMarker, remove_mark, write_mark
@@ -24,24 +23,6 @@ from journal.raft.identity import remove_identities
 from journal.runtime.recovery import Recovered, adjudicator_for, load_fragment, recover, restage
 from journal.runtime.restore_bootstrap import begin_cluster
 from journal.settings import ReplicaSettings
-
-
-class Survivor(NamedTuple):
-    """What a stopped member's journal has, including the entries that it has not applied.
-
-    Attributes:
-        last_term, last_index: Those of its last Raft entry. As in an election, the greatest pair wins.
-        first, position: Positions of its first and last events.
-        commit_ts: Commit timestamp (µs) of the last event.
-        voters: The voters of its newest configuration. Empty if it has recorded none, so the founders are meant.
-    """
-
-    last_term: int
-    last_index: int
-    first: int
-    position: int
-    commit_ts: int
-    voters: list[str]
 
 
 class _Discarding(EventLog):
@@ -57,23 +38,17 @@ class _Discarding(EventLog):
         """Discard the part."""
 
 
-def survey(disk: Disk, settings: ReplicaSettings) -> Survivor:
-    """Describe a member's journal. The member can go on in its old cluster afterward."""
+def survey(disk: Disk, settings: ReplicaSettings) -> tuple[int, int]:
+    """Return the last position and commit timestamp (µs) that `complete_events` would reach. This changes nothing."""
     found = recover(disk, settings)
     log, events = found.log, found.events
     machine = StateMachine(_Discarding(events), adjudicator_for(events, settings), partial(load_fragment, log))
     if found.mark is CatchUpMarker.NONE:
         restage(machine, log, found.applied)
         _apply_entries(found, machine)
-    configuration = found.snapshot.configuration
-    if log.memberships:
-        configuration = decode_configuration(log.entry(log.memberships[-1])[0])
-    term = log.term_of(log.last_index) if log.last_index >= log.first_index else 0
-    index = max(log.last_index, found.applied)
-    survivor = Survivor(term, index, events.first_position, *machine.frontier, configuration.voters)
     events.close()
     log.close()
-    return survivor
+    return machine.frontier
 
 
 def complete_events(disk: Disk, settings: ReplicaSettings) -> None:

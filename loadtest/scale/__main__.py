@@ -1,6 +1,5 @@
 """Benchmarks of a cluster with separate members, storage nodes and gateways, on one machine.
 
-    python -m loadtest.scale elastic      under Locust, a host's gateways go from none to three and back (1 min)
     python -m loadtest.scale storage      more data than one storage node's file system holds; then a new node (1 min)
     python -m loadtest.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
     python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
@@ -13,24 +12,13 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, elastic, storage, throughput
+from loadtest.scale import bulk, storage, throughput
 
 
 def main() -> None:
     """Run a benchmark from the command line."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.scale", description=__doc__.splitlines()[0])
     commands = parser.add_subparsers(dest="command", required=True)
-    command = commands.add_parser("elastic", help="gateways come and go with the load")
-    command.add_argument("--gateways", type=int, default=3, help="the host's gateways_max")
-    command.add_argument("--users", type=int, default=24)
-    command.add_argument("--seconds", type=int, default=20, help="duration of the load")
-    command.add_argument(
-        "--rows", type=int, default=0, help="rows of a further table, to show that size does not matter"
-    )
-    command.add_argument("--starts", type=int, default=5, help="how often the start of a first gateway is timed")
-    command.set_defaults(
-        run=lambda given: elastic.run(given.gateways, given.users, given.seconds, given.rows, given.starts)
-    )
     command = commands.add_parser("storage", help="the data outgrows each storage node's file system")
     command.add_argument("--nodes", type=int, default=5, help="storage nodes during the load")
     command.add_argument("--disk-mb", type=int, default=64, help="size of each one's file system")

@@ -14,7 +14,7 @@ import sys
 import tarfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -25,15 +25,15 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, fetch_node_state, send_admin_request
+from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, send_admin_request
 from deploy.cli.main import main
 from deploy.config import load
 from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
-from deploy.debug.node_state import Picture
 from deploy.monitoring.status import NodeStatus
 from deploy.sandbox.local_cluster import ClusterError, LocalCluster
 from loadtest.target import foreign_environment
 from tests.cluster.test_local_cluster import ROOT, boreal
+from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import ScaleOut, Server
 from tests.soak import soak
 
@@ -359,14 +359,41 @@ def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
 
 
 @soak
-def test_a_forking_parent_answers_admin_requests_itself() -> None:
-    with ScaleOut(storage_nodes=1, gateways=0) as nodes:
-        parent = nodes.new_gateway(fork_gateways="true")
-        parent.start()
-        found = msgspec.json.decode(fetch_node_state(parent.data), type=Picture)
-        assert (found.status.kind, found.status.gateways is not None) == ("gateway", True)
-        with pytest.raises(ControlError, match="run this command on a member's host"):
-            send_admin_request(parent.data, LeaderOrder())
+def test_a_killed_gateway_leaves_nothing_behind() -> None:
+    """The victim is in another region, so the survivor knows of its sessions only through the journal."""
+    cluster = ScaleOut(storage_nodes=1, gateways=0)
+    victim, survivor = cluster.new_gateway(), cluster.new_gateway(region="far")
+    victim.module = survivor.module = "tests.short_leases"
+    cluster.gateways.remove(survivor)
+    with cluster, closing(Receiver()) as receiver, victim.connect() as lost:
+        until(lambda: "now runs the cluster-wide jobs" in victim.log.read_text())
+        lost.execute("CREATE DATABASE used")
+        lost.execute("CREATE TABLE sent (id int PRIMARY KEY)")
+        lost.execute("SELECT sys.create_webhook('hook', %s, 'sent')", [receiver.url])
+        lost.execute("SELECT pg_advisory_lock(7), pg_create_logical_replication_slot('passing', 'pgoutput', true)")
+        with survivor, survivor.connect() as session, closing(victim.connect(dbname="used")):
+            time.sleep(3)
+            with pytest.raises(psycopg.errors.ObjectInUse):
+                session.execute("DROP DATABASE used")
+            victim.kill()
+            session.execute("INSERT INTO sent VALUES (1); SELECT pg_advisory_lock(7)")
+            until(receiver.rows)
+            until(lambda: session.execute("SELECT slot_name FROM pg_replication_slots").fetchall() == [("hook",)])
+            session.execute("DROP DATABASE used")
+
+
+@soak
+def test_usage_outlives_gateways() -> None:
+    with ScaleOut(storage_nodes=1) as nodes:
+        [gateway] = nodes.gateways
+        for _ in range(2):
+            with gateway.connect(application_name="counted") as session:
+                session.execute("CREATE TABLE IF NOT EXISTS counted (id int); INSERT INTO counted VALUES (1)")
+            assert gateway.stop() == 0
+            gateway.start()
+        with gateway.connect() as session:
+            counted = session.execute("SELECT sum(transactions) FROM sys.usage WHERE application = 'counted'")
+            assert counted.fetchall() == [(2,)]
 
 
 @soak

@@ -1,8 +1,7 @@
-"""Deploy a cluster on three bare hosts, upgrade it and replace lost hosts, following docs/guides/deploy.md.
+"""Install a cluster by hand on three bare hosts, back it up and recover it, following docs/guides/deploy.md.
 
-Method: use real hosts with systemd and sshd (`tests.hosts.machines`), and run the CLI as an operator would while
-clients write in both regions. The tests build on each other and must run in order. `make hosts` runs them; it needs
-root on a Debian system with the packages listed in `tests.hosts.machines`.
+Method: use real hosts with systemd and sshd (`tests.hosts.machines`). The tests build on each other and must run in
+order. `make hosts` runs them; it needs root on a Debian system with the packages listed in `tests.hosts.machines`.
 """
 
 from __future__ import annotations
@@ -16,8 +15,9 @@ import tarfile
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -25,12 +25,14 @@ import pytest
 from deploy.backup.encryption import make_key
 from deploy.hosts.package import build, describe
 from tests.docs.transcript import code_blocks
-from tests.hosts.machines import TOOLS, Machine, Machines
+from tests.hosts.machines import TOOLS, Machine, Machines, run
 from tests.server import Server
 
 ROOT = Path(__file__).parent.parent.parent
 PAGE = (ROOT / "docs" / "guides" / "deploy.md").read_text("utf-8")
-ADDRESSES = {"n1": "10.0.1.1", "n2": "10.0.2.1", "n3": "10.0.3.1", "g1": "10.0.1.9"}
+ADDRESSES = {"n1": "10.0.1.1", "n2": "10.0.2.1", "n3": "10.0.3.1"}
+CONFIGURATION = "etc/boreal/boreal.toml"
+BUCKET = "s3://backups/shop"
 
 MISSING = [tool for tool in TOOLS if shutil.which(tool) is None] + (["root"] if os.geteuid() else [])
 
@@ -41,59 +43,80 @@ pytestmark = [
 
 
 class Operator:
-    """Simulates an operator who has an inventory file and a working directory."""
+    """Simulates an operator who has a working directory."""
 
     def __init__(self, machines: Machines, directory: Path) -> None:
-        self.machines = machines
-        self.addresses = {machine.name: machine.address for machine in machines.all}
-        self.inventory = directory / "shop.toml"
-        self.kept = directory / "shop"
-        (example,) = (block for block in code_blocks(PAGE, "toml") if block.startswith("# shop.toml"))
-        self.inventory.write_text(example)
+        self.machines, self.kept = machines, directory
 
-    def hosts(self, command: str, *arguments: str | Path, fails: bool = False) -> str:
-        """Run `boreal hosts COMMAND shop.toml …` and return its output."""
-        began = time.monotonic()
-        boreal = (sys.executable, "-m", "deploy.cli", "hosts", command, self.inventory)
-        done = self.machines.operate(*boreal, *arguments)
-        print(
-            f"\n$ boreal hosts {command} shop.toml {' '.join(map(str, arguments))}   ({time.monotonic() - began:.1f} s)"
-        )
-        print(done.stdout + done.stderr)
-        assert (done.returncode != 0) == fails, done.stdout + done.stderr
-        return done.stdout + done.stderr
+    def boreal(self, *words: str | Path, variables: tuple[str, ...] = ()) -> str:
+        done = self.machines.operate("env", *variables, sys.executable, "-m", "deploy.cli", *words)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
 
-    def target(self, *names: str, port: int = 5433) -> str:
+    def install(self, machine: Machine, settings: str = "") -> None:
+        """Install and start a member with the guide's settings and these further ones. The third is a witness."""
+        name, number = machine.name, int(machine.name[1:])
+        (releases := machine.root / "opt/boreal/releases").mkdir(parents=True)
+        run("tar", "-xf", build(self.machines.base.parent / "packages", ["boto3"]), "-C", releases)
+        machine.run("/opt/boreal/releases/*/bin/activate")
+        for kind in ("members", "clients"):
+            authority, out = self.kept / kind, self.kept / f"{kind}-{name}"
+            if not authority.exists():
+                self.boreal("cert", "ca", "--out", authority)
+            if not out.exists():
+                self.boreal("cert", "node", name, "--host", machine.address, "--ca", authority, "--out", out)
+            shutil.copy(authority / "ca.pem", machine.root / "etc/boreal" / kind)
+            for suffix in (".pem", ".key"):
+                shutil.copy(out / f"{name}{suffix}", machine.root / "etc/boreal" / kind / f"node{suffix}")
+        single, member = code_blocks(PAGE, "toml")[:2]
+        own = member.partition("leader_preferred")[0].replace("node_id = 1", f"node_id = {number}")
+        own = own.replace('"n1"', f'"{name}"').replace("north", name).replace(ADDRESSES["n1"], machine.address)
+        if name == "n3":
+            own = own.replace(f'pg_host = "{machine.address}"', 'roles = ["journal"]')
+        members = [
+            f'{{ name = "{each}", host = "{address}", port = 7433, witness = {str(each == "n3").lower()} }}'
+            for each, address in ADDRESSES.items()
+        ]
+        (machine.root / CONFIGURATION).write_text(f"{single}\n{own}\nmembers = [{', '.join(members)}]\n{settings}\n")
+        machine.run("chgrp -R boreal /etc/boreal; chmod -R g+r /etc/boreal; systemctl enable --now --no-block boreal")
+
+    def deploy(self, settings: str = "") -> None:
+        """Install all members, set the password, and create the table of `writers`."""
+        for machine in self.machines.all:
+            self.install(machine, settings)
+        wait_until_ready(*self.machines.all)
+        self.machines.all[0].run("boreal sql -c \"ALTER ROLE postgres PASSWORD 'secret'\"")
+        self.ask("n1", "CREATE TABLE written (name text, number int, PRIMARY KEY (name, number))")
+
+    def target(self, *names: str) -> str:
         """Return a connection string that tries these nodes in order, with a password and verified TLS."""
-        password = (self.kept / "postgres.password").read_text().strip()
         return (
-            f"host={','.join(self.addresses[name] for name in names)} port={port} user=postgres dbname=postgres "
-            f"password={password} "
+            f"host={','.join(ADDRESSES[name] for name in names)} port=5433 user=postgres password=secret "
             f"sslmode=verify-full sslrootcert={self.kept}/clients/ca.pem tcp_user_timeout=3000 "
             "keepalives_idle=1 keepalives_interval=1"
         )
 
-    def ask(self, name: str, sql: str, port: int = 5433) -> str:
+    def ask(self, name: str, sql: str) -> str:
         """Run `sql` on one node with psycopg. Return the first value of the result as text, or "" if none."""
         code = (
             "import sys, psycopg; answer = psycopg.connect(sys.argv[1], autocommit=True).execute(sys.argv[2]); "
             "print(answer.fetchone()[0] if answer.description else '')"
         )
-        done = self.machines.operate(sys.executable, "-c", code, self.target(name, port=port), sql)
+        done = self.machines.operate(sys.executable, "-c", code, self.target(name), sql)
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
     @contextmanager
-    def writers(self, *names: str, then: tuple[str, ...] = ()) -> Iterator[list[dict[str, object]]]:
+    def writers(self, *names: str) -> Iterator[list[dict[str, object]]]:
         """Run a background writer on each of these nodes, which fails over to another one if its node is down.
 
-        `then` names further nodes to try. The yielded list is filled on exit with each writer's errors and pauses.
+        The yielded list is filled on exit with each writer's errors and pauses.
         """
         reports: list[dict[str, object]] = []
         running = [
             subprocess.Popen(
                 self.machines.inside(
-                    sys.executable, "-m", "tests.hosts.writer", self.target(name, *(set(names) - {name}), *then), name
+                    sys.executable, "-m", "tests.hosts.writer", self.target(name, *(set(names) - {name})), name
                 ),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -110,32 +133,26 @@ class Operator:
             print(*reports, sep="\n")
 
 
-@pytest.fixture(scope="module")
-def operator() -> Iterator[Operator]:
-    yield from operate(ADDRESSES)
+def wait_until_ready(*machines: Machine) -> None:
+    for machine in machines:
+        machine.run("until /usr/local/bin/boreal status; do sleep 1; done")
 
 
-def operate(addresses: dict[str, str], features: str = "") -> Iterator[Operator]:
-    """Boot empty hosts at these addresses, yield their operator, and remove them. See `Machine.features`."""
-    directory = Path(tempfile.gettempdir()) / "boreal-test-hosts"
-    directory.mkdir(exist_ok=True)
-    desk = directory / "operator"
-    machines = Machines(directory, addresses)
-    try:
-        for each in desk.glob("shop*"):
-            shutil.rmtree(each) if each.is_dir() else each.unlink()
-        desk.mkdir(exist_ok=True)
+def operate(directory: Path, features: str = "") -> Iterator[Operator]:
+    """Boot empty hosts, yield their operator, and remove them. See `Machine.features`."""
+    (place := Path(tempfile.gettempdir()) / "boreal-test-hosts").mkdir(exist_ok=True)
+    with closing(Machines(place, ADDRESSES)) as machines:
         for machine in machines.all:
             machine.features = features
         machines.boot()
-        yield Operator(machines, desk)
-    finally:
-        machines.close()
+        yield Operator(machines, directory)
 
 
 @pytest.fixture(scope="module")
-def package(operator: Operator) -> Path:
-    return build(operator.inventory.parent / "packages")
+def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
+    for made in operate(tmp_path_factory.mktemp("operator")):
+        made.deploy('http_host = "0.0.0.0"')
+        yield made
 
 
 def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
@@ -160,48 +177,6 @@ def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
     return archive
 
 
-def process(machine: Machine) -> str:
-    return machine.run("systemctl show boreal --property=MainPID --value").strip()
-
-
-def test_deploy(operator: Operator, package: Path) -> None:
-    assert "Boreal is not installed on this host" in operator.hosts("status", fails=True)
-    assert "start the node" in operator.hosts("check", "--package", package)
-    said = operator.hosts("deploy", "--package", package, "--yes")
-    assert "written in north (n1), read in south (n2)" in said
-    assert "written in south (n2), read in north (n1)" in said
-    operator.ask("n1", "CREATE TABLE written (name text, number int, PRIMARY KEY (name, number))")
-    assert operator.ask("n2", "SELECT count(*) FROM written") == "0"
-
-    before = [process(machine) for machine in operator.machines.all]
-    again = operator.hosts("deploy", "--yes")
-    assert again.count(": up to date") == 3
-    assert [process(machine) for machine in operator.machines.all] == before
-    assert operator.hosts("status").count("ready") == 3
-    assert "Boreal is ready" in operator.hosts("logs")
-
-
-def test_settings_and_certificates(operator: Operator) -> None:
-    n1 = operator.machines.all[0]
-    before = [process(machine) for machine in operator.machines.all]
-    n1.run("rm -f /etc/boreal/clients/node.pem")
-    assert "n1: issue a certificate for clients; reload the node" in operator.hosts("deploy", "--yes")
-    assert operator.ask("n1", "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()") == "True"
-    assert [process(machine) for machine in operator.machines.all] == before
-
-    text = operator.inventory.read_text()
-    with operator.writers("n1", "n2") as reports:
-        operator.inventory.write_text(text.replace("retention_hours = 48", "retention_hours = 36"))
-        assert "retention_hours = 36 (was 48)" in operator.hosts("deploy", "--yes")
-    assert all(report["written"] for report in reports)
-
-    # The inventory accepts this value but the node does not. Only the first host is tried, and it is rolled back.
-    operator.inventory.write_text(text.replace("retention_hours = 48", 'retention_hours = 36\npg_host = "10.9.9.9"'))
-    assert operator.hosts("deploy", "--yes", fails=True).count(" back to ") == 1
-    operator.inventory.write_text(text.replace("retention_hours = 48", "retention_hours = 36"))
-    assert operator.hosts("deploy", "--yes").count(": up to date") == 3
-
-
 @contextmanager
 def bucket_for(operator: Operator) -> Iterator[dict[str, str]]:
     """Run an S3 server in the operator's network namespace, and yield its clients' environment variables."""
@@ -211,206 +186,83 @@ def bucket_for(operator: Operator) -> Iterator[dict[str, str]]:
         yield json.loads(server.stdout.readline())
 
 
-def test_backup(operator: Operator, tmp_path: Path) -> None:
-    """Follow "On deployed hosts" in docs/guides/backups.md.
+def start_backup(machine: Machine, variables: dict[str, str], public_key: str = "") -> None:
+    """Follow "Under systemd" in docs/guides/backups.md. Without a key, the node's KMS key protects the backup."""
+    [text] = code_blocks((ROOT / "docs/guides/backups.md").read_text("utf-8"), "ini")
+    text = text.replace("age1…", public_key) if public_key else text.replace("--encrypt-to age1…", "")
+    lines = [text, *(f"{name}={value}" for name, value in variables.items())]
+    (machine.root / "etc/boreal/backup.env").write_text("\n".join(lines) + "\n")
+    machine.run("systemctl enable --now boreal-backup.service boreal-backup-expire.timer")
 
-    Back up to a bucket with encryption, check that the backup resumes after a power failure, and restore from it.
-    """
-    assert "There is no backup" in operator.hosts("status")
-    text, (n1, n2, n3, _) = operator.inventory.read_text(), operator.machines.all
-    before = [process(machine) for machine in (n1, n2, n3)]
-    page = (ROOT / "docs" / "guides" / "backups.md").read_text("utf-8")
-    section = code_blocks(page, "toml")[0].replace("age1…", make_key(tmp_path / "key"))
-    operator.inventory.write_text(f"{text}\n{section}\n")
+
+def wait_for_backup(operator: Operator, variables: dict[str, str]) -> dict[str, Any]:
+    """Wait until the backup has all commits, and return its listing."""
+    position = int(operator.ask("n2", "SELECT max(position) FROM sys.journal"))
+    lines = tuple(f"{name}={value}" for name, value in variables.items())
+    while True:
+        listed: dict[str, Any] = json.loads(operator.boreal("backup", "list", BUCKET, "--json", variables=lines))
+        if listed["spans"][-1]["last"] >= position:
+            return listed
+        time.sleep(1)
+
+
+def test_the_backup_resumes_after_a_power_failure(operator: Operator, tmp_path: Path) -> None:
+    n1 = operator.machines.all[0]
     with bucket_for(operator) as variables:
-        lines = [f"{name}={value}" for name, value in variables.items()]
-        credentials = operator.inventory.with_name("s3.env")
-        credentials.write_text("\n".join([*lines, "AWS_SECRET_ACCESS_KEY=wrong"]))
-        n1.run("mv /etc/ssl/certs /etc/ssl/hidden")
-        assert "n1: the backup needs CA certificates" in operator.hosts("check", fails=True)
-        n1.run("mv /etc/ssl/hidden /etc/ssl/certs")
-        assert "cannot read s3://backups/shop" in operator.hosts("deploy", "--yes", fails=True)
-        assert "n1: There is no backup from this host" in operator.hosts("status")
-        credentials.write_text("\n".join(lines))
-        assert operator.hosts("deploy", "--yes").count("is up to date") == 2
-        assert operator.hosts("deploy", "--yes").count(": up to date") == 3
-        assert [process(machine) for machine in (n1, n2, n3)] == before
-        assert "The last backup was at" in operator.hosts("status")
-
-        def boreal(*words: str | Path) -> subprocess.CompletedProcess[str]:
-            return operator.machines.operate("env", *lines, sys.executable, "-m", "deploy.cli", *words)
-
-        n2.run("systemctl stop boreal-backup")
+        start_backup(n1, variables, make_key(tmp_path / "key"))
         n1.power_off()
         n1.boot(operator.machines.base)
-        while boreal("hosts", "status", operator.inventory).returncode:
-            time.sleep(1)
+        wait_until_ready(*operator.machines.all)
         operator.ask("n2", "CREATE TABLE backed_up AS SELECT generate_series(1, 1000) AS n")
-        position = int(operator.ask("n2", "SELECT max(position) FROM sys.journal"))
-        while json.loads(boreal("backup", "list", "s3://backups/shop", "--json").stdout)["spans"][0]["last"] < position:
-            time.sleep(1)
+        wait_for_backup(operator, variables)
         # The unit's sandbox must also allow taking a base snapshot.
         n1.run("sed -i 's/--every/--base --every/' /etc/boreal/backup.env; systemctl restart boreal-backup")
-        listed = json.loads(boreal("backup", "list", "s3://backups/shop", "--json").stdout)
+        listed = wait_for_backup(operator, variables)
         assert (len(listed["bases"]), listed["unencrypted"]) == (1, 0)
         n1.run("systemctl is-active boreal-backup-expire.timer; systemctl start boreal-backup-expire")
         assert "removed: 0 journal segments" in n1.run("journalctl --sync; journalctl --unit=boreal-backup-expire")
-        server = Server(tmp_path / "restored")
-        done = boreal("restore", "s3://backups/shop", "--data", server.data, "--key", tmp_path / "key")
-        assert done.returncode == 0, done.stderr
+        server, lines = Server(tmp_path / "restored"), tuple(f"{name}={value}" for name, value in variables.items())
+        operator.boreal("restore", BUCKET, "--data", server.data, "--key", tmp_path / "key", variables=lines)
         with server, server.connect() as connection:
             assert connection.execute("SELECT count(*) FROM backed_up").fetchone() == (1000,)
-        operator.inventory.write_text(text)
-        assert operator.hosts("deploy", "--yes").count("stop the backup") == 2
-    assert n1.run("systemctl is-active boreal-backup || true").strip() == "inactive"
-    assert "There is no backup" in operator.hosts("status")
+        n1.run("systemctl disable --now boreal-backup")
 
 
 def test_http_port_from_other_machines(operator: Operator) -> None:
-    text = operator.inventory.read_text()
-    operator.inventory.write_text(text.replace("[settings]", '[settings]\nhttp_host = "0.0.0.0"', 1))
-    operator.hosts("deploy", "--yes")
     code = "import sys, urllib.request as r; r.build_opener(r.ProxyHandler({})).open(sys.argv[1])"
     for name in ("n1", "n3"):
         url = f"http://{ADDRESSES[name]}:8433"
         assert operator.machines.operate(sys.executable, "-c", code, f"{url}/ready").returncode == 0
         assert "HTTP Error 40" in operator.machines.operate(sys.executable, "-c", code, f"{url}/status").stderr
-    operator.machines.all[0].run("/usr/local/bin/boreal status")
 
 
-def test_upgrade(operator: Operator, package: Path) -> None:
-    newer = altered(
-        package, "0.2.0-test", ("logger = logging.getLogger(__name__)", "logger = logging.getLogger('newer')")
-    )
-    broken = altered(package, "0.3.0-broken", ("        await journal.join()\n", "        raise OSError('broken')\n"))
-    with operator.writers("n1", "n2") as reports:
-        operator.hosts("upgrade", "--package", newer, "--yes")
-    assert operator.hosts("status").count("ready") == 3
-    with operator.writers("n1", "n2") as reports:
-        said = operator.hosts("upgrade", "--package", broken, "--yes", fails=True)
-    assert said.count("back to 0.2.0-test") == 1
-    with operator.writers("n1", "n2") as reports:
-        operator.hosts("upgrade", "--package", package, "--yes")
-    assert all(report["written"] for report in reports)
-
-
-def test_replace(operator: Operator, package: Path) -> None:
-    n2 = operator.machines.all[1]
-    with operator.writers("n1") as reports:
-        n2.remove()
-        said = operator.hosts("status", fails=True)
-        assert "n2: not responding: ssh" in said
-        assert "n2 (10.0.2.1:7433) cannot be reached from this node." in said
-        n2.boot(operator.machines.base)
-        operator.hosts("replace", "n2", "--package", package, "--yes")
-    counts = [int(operator.ask(name, "SELECT count(*) FROM written")) for name in ("n1", "n2")]
-    assert counts[0] == counts[1] >= int(str(reports[0]["written"]))
-    assert operator.hosts("deploy", "--yes").count(": up to date") == 3
-
-
-GATEWAY = """
-[hosts.g1]
-address = "10.0.1.9"
-region = "north"
-gateway = true
-settings = { idle_exit_seconds = 10 }
-"""
-
-
-def test_gateway(operator: Operator, package: Path) -> None:
-    """A gateway host runs no process while it is idle, and is deployed, changed and replaced like other hosts."""
-    text = operator.inventory.read_text()
-    operator.inventory.write_text(text + GATEWAY)
-    assert "written in north (g1), read in north (n1), south (n2)" in operator.hosts(
-        "deploy", "--package", package, "--yes"
-    )
-    g1 = next(machine for machine in operator.machines.all if machine.name == "g1")
-
-    def idles() -> None:
-        deadline = time.monotonic() + 60
-        while g1.run("systemctl is-active boreal.service || true").strip() != "inactive":
-            assert time.monotonic() < deadline
-            time.sleep(0.5)
-
-    for _ in range(3):
-        idles()
-        began = time.monotonic()
-        found = operator.ask("g1", "SELECT count(*) FROM written")
-        print(f"answered {time.monotonic() - began:.2f} s after the first client came, with the client's own start")
-        assert found == operator.ask("n1", "SELECT count(*) FROM written")
-    idles()
-    said = operator.hosts("status")
-    assert said.count("idle: starts with its first client") == 1
-    assert "cannot be reached" not in said
-
-    operator.inventory.write_text(operator.inventory.read_text().replace("_seconds = 10", "_seconds = 11"))
-    assert "idle_exit_seconds = 11 (was 10); restart the node" in operator.hosts("deploy", "--yes")
-    assert operator.hosts("deploy", "--yes").count(": up to date") == 4
-
-    g1.remove()
-    assert "g1: not responding" in operator.hosts("status", fails=True)
-    g1.boot(operator.machines.base)
-    operator.hosts("replace", "g1", "--package", package, "--yes")
-    assert operator.ask("g1", "SELECT count(*) FROM written") == operator.ask("n1", "SELECT count(*) FROM written")
-
-
-RULES = """
-local    all  postgres  peer
-hostssl  all  app       10.0.0.0/16  token
-hostssl  all  reader    10.0.0.0/16  cert
-hostssl  all  all       all          scram-sha-256
-"""
-
-
-def test_authentication_rules_tokens_and_certificates(operator: Operator) -> None:
-    """Set up HBA rules, tokens and client certificates per docs/guides/secure.md, without logging in to a host."""
-    directory = operator.inventory.parent
-
-    def boreal(*words: str | Path) -> str:
-        done = operator.machines.operate(sys.executable, "-m", "deploy.cli", *words)
-        assert done.returncode == 0, done.stderr
-        return done.stdout.strip()
-
-    for made in ("tokens", "people", "reader"):
-        shutil.rmtree(directory / made, ignore_errors=True)
-    boreal("cert", "token-key", "--out", directory / "tokens")
-    boreal("cert", "ca", "--out", directory / "people")
-    boreal("cert", "client", "reader", "--ca", directory / "people", "--out", directory / "reader")
-    (directory / "pg_hba.conf").write_text(RULES)
-    operator.ask("n1", "CREATE ROLE app LOGIN")
-    operator.ask("n1", "CREATE ROLE reader LOGIN")
-    settings = 'hba_file = "pg_hba.conf"\ntoken_keys_file = "tokens/token.pem"\ntls_client_ca_file = "people/ca.pem"\n'
-    text = operator.inventory.read_text()
-    operator.inventory.write_text(text.replace("[settings]", f"[settings]\n{settings}", 1))
-    operator.hosts("deploy", "--yes")
-
-    def enter(name: str, role: str, more: str) -> str:
-        target = f"host={ADDRESSES[name]} port=5433 dbname=postgres user={role} sslmode=verify-full "
-        target += f"sslrootcert={operator.kept}/clients/ca.pem {more}"
-        code = "import sys, psycopg; print(psycopg.connect(sys.argv[1]).execute('SELECT current_user').fetchone()[0])"
-        done = operator.machines.operate(sys.executable, "-c", code, target)
-        return done.stdout.strip() or done.stderr
-
-    token = boreal(
-        "token", "--role", "app", "--expires", "15m", "--key", directory / "tokens" / "token.key", "--cluster", "shop"
-    )
-    certificate = f"sslcert={directory}/reader/reader.pem sslkey={directory}/reader/reader.key"
-    for name in ("n1", "n2", "g1"):
-        assert enter(name, "app", f"password={token}") == "app"
-        assert enter(name, "reader", certificate) == "reader"
-    assert "does not" in enter("n1", "reader", "") or "certificate" in enter("n1", "reader", "")
-
-    before = [process(machine) for machine in operator.machines.all if machine.name != "g1"]
-    (directory / "pg_hba.conf").write_text(RULES.replace("cert\n", "reject\n"))
-    assert "n1: write /etc/boreal/access/pg_hba.conf; reload the node" in operator.hosts("deploy", "--yes")
-    assert "rejects" in enter("n2", "reader", certificate)
-    assert [process(machine) for machine in operator.machines.all if machine.name != "g1"] == before
+def test_a_survivor_is_recovered_and_the_others_join_it(operator: Operator) -> None:
+    n1, n2, n3 = operator.machines.all
+    operator.ask("n2", "CREATE TABLE last AS SELECT 7")
+    for machine in (n1, n3):
+        machine.remove()
+    n2.power_off()
+    n2.boot(operator.machines.base)
+    n2.run(f"systemctl stop boreal; echo 'generation = 2' >> /{CONFIGURATION}")
+    [command] = code_blocks((ROOT / "docs/guides/lost-cluster.md").read_text("utf-8"), "sh")[1:]
+    assert "as the owner" in n2.run(f"! boreal member recover --yes --config /{CONFIGURATION} 2>&1")
+    assert "is the only voter" in n2.run(f"echo y | {command}")
+    n2.run("systemctl start boreal")
+    for machine, option in ((n1, ""), (n3, "--witness")):
+        machine.boot(operator.machines.base)
+        order = f"{machine.name} --data /var/lib/boreal"
+        n2.run(f"boreal member add {order} --host {machine.address} --port 7433 {option}")
+        operator.install(machine, "generation = 2\njoining = true")
+        n2.run(f"until boreal member promote {order}; do sleep 1; done")
+    n2.power_off()
+    n1.run("until boreal sql -c 'INSERT INTO last VALUES (1)'; do sleep 1; done")
+    assert operator.ask("n1", "SELECT max(l::text) FROM last l") == "(7)"
 
 
 def test_units(operator: Operator) -> None:
     n1 = operator.machines.all[0]
-    units = n1.run("cd /etc/systemd/system; ls -d boreal*.service boreal*.socket").split()
-    assert len(units) == 7
+    units = n1.run("cd /etc/systemd/system; ls -d boreal*.service").split()
+    assert len(units) == 5
     for unit in units:
         instance = unit.replace("@", "@gateway")
         assert n1.run(f"systemd-analyze verify {instance} 2>&1") == ""

@@ -8,36 +8,21 @@ from __future__ import annotations
 
 import json
 import time
-from pathlib import Path
-
-import pytest
 
 from tests.hosts import test_deploy as deployed
 from tests.hosts.machines import Machine
 from tests.hosts.test_deploy import Operator
 
-operator, package = deployed.operator, deployed.package
+shop = deployed.operator
 pytestmark = deployed.pytestmark
 
 REPORT_SECONDS_MAX = 10.0
-MEMBERS = ("n1", "n2", "n3")
-
-
-@pytest.fixture(scope="module")
-def shop(operator: Operator, package: Path) -> Operator:
-    operator.hosts("deploy", "--package", package, "--yes")
-    operator.ask("n1", "CREATE TABLE written (name text, number int, PRIMARY KEY (name, number))")
-    return operator
-
-
-def members(shop: Operator) -> list[Machine]:
-    return [machine for machine in shop.machines.all if machine.name in MEMBERS]
 
 
 def leader_of(shop: Operator) -> Machine:
     """Wait for a member that reports itself as the leader, and return it."""
     while True:
-        for machine in members(shop):
+        for machine in shop.machines.all:
             if json.loads(machine.run("boreal status --json || true"))["leader"]:
                 return machine
         time.sleep(0.2)
@@ -54,7 +39,7 @@ def wait_until_reported(shop: Operator, words: dict[str, str]) -> None:
     began = time.monotonic()
     missing = dict(words)
     while missing:
-        for machine in members(shop):
+        for machine in shop.machines.all:
             problems = reported_problems(machine) if machine.name in missing else []
             if any(missing[machine.name] in problem for problem in problems):
                 del missing[machine.name]
@@ -76,7 +61,7 @@ def rows(shop: Operator, name: str) -> int:
 
 def test_a_cable_is_pulled(shop: Operator) -> None:
     old = leader_of(shop)
-    others = [machine for machine in members(shop) if machine is not old]
+    others = [machine for machine in shop.machines.all if machine is not old]
     before = rows(shop, "n1")
     with shop.writers("n1", "n2") as reports:
         time.sleep(3)
@@ -87,7 +72,7 @@ def test_a_cable_is_pulled(shop: Operator) -> None:
             time.sleep(5)
         finally:
             old.plug(cable=True)
-        while any(map(reported_problems, members(shop))):
+        while any(map(reported_problems, shop.machines.all)):
             time.sleep(0.2)
     assert_nothing_is_lost(shop, before, reports)
 
@@ -99,13 +84,13 @@ def test_a_disk_writes_ten_times_a_second(shop: Operator) -> None:
     with shop.writers("n1", "n2") as reports:
         time.sleep(3)
         old.slow_disk(10)
-        words = {machine.name: f"The disk of {old.name} is slow" for machine in members(shop)}
+        words = {machine.name: f"The disk of {old.name} is slow" for machine in shop.machines.all}
         wait_until_reported(shop, words | {old.name: "The disk is slow"})
         while leader_of(shop) is old:
             time.sleep(0.2)
         time.sleep(10)
         assert leader_of(shop) is not old
         old.slow_disk(0)
-        while any(map(reported_problems, members(shop))):
+        while any(map(reported_problems, shop.machines.all)):
             time.sleep(0.2)
     assert_nothing_is_lost(shop, before, reports)

@@ -25,9 +25,9 @@ import psycopg
 import pytest
 
 from deploy.fleet.commands import STATUS, FleetStatus, ask
-from deploy.hosts.fleet_inventory import DIRECTORY
-from deploy.hosts.fleet_rollout import KEY_FILE, UNFINISHED_FILE
+from deploy.hosts.inventory import DIRECTORY
 from deploy.hosts.package import build, describe
+from deploy.hosts.rollout import KEY_FILE, UNFINISHED_FILE
 from tests.cluster.chaos.recorder import now_us
 from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Described, until
 from tests.docs.transcript import code_blocks

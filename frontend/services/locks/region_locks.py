@@ -160,11 +160,7 @@ class _Peer:
 
 
 class RegionLocks:
-    """This node's part in the region's row locks: it serves other nodes, and finds the table for a new transaction.
-
-    Attributes:
-        messages_count: How many messages this node has received as the lock manager.
-    """
+    """This node's part in the region's row locks: it serves other nodes, and finds the table for a new transaction."""
 
     def __init__(
         self,
@@ -174,7 +170,6 @@ class RegionLocks:
         monotonic: Callable[[], float],
         hurry: Callable[[], None],
     ) -> None:
-        self.messages_count = 0
         self.frontier = ViewFrontier(view, monotonic, hurry)
         self._region = region
         self._table = table
@@ -199,7 +194,6 @@ class RegionLocks:
     # ── serving other nodes ────────────────────────────────────────────────────────────────────────────────────────
 
     def _on_message(self, link: Channel, message: Take | Release, reply: Reply) -> None:
-        self.messages_count += 1
         peer = self._peers.get(link)
         if peer is None:
             peer = self._peers[link] = _Peer()

@@ -20,7 +20,6 @@ from deploy.cli import discovery
 from deploy.cli.errors import CommandError
 from deploy.cli.sql_client import PrintingClient
 from deploy.data_directory import lock
-from deploy.hosts.nodes import _SQL
 from deploy.sql_scripts import statements
 from loadtest.postgresql import client
 from tests.deploy.cli.terminal import ROOT, paste
@@ -87,11 +86,6 @@ def test_backslash_commands_are_rejected(server: Server) -> None:
     for done in (sql(server, "-c", r"\dt"), sql(server, given="SELECT 1;\n\\dt\n")):
         assert done.returncode == 1
         assert done.stderr.startswith("Error: psql's backslash commands are not supported\nHint: ")
-
-
-def test_the_command_that_boreal_hosts_runs(server: Server) -> None:
-    script = f'boreal() {{ {BOREAL} "$@"; }}; {_SQL.replace("/run/boreal", str(server.data))}'
-    assert paste(script, given="SET work_mem = '8MB'; SELECT 'a', NULL, 1").stdout == "a\t\t1\n"
 
 
 def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -51,3 +51,17 @@ def test_a_cluster_with_storage_nodes_becomes_a_multi_region_cluster(tmp_path: P
         ohio = fleet.client(OHIO)
         peers = [ohio.get_cluster(identifier=each["identifier"]) for each in ohio.list_clusters()["clusters"]]
         assert [fleet.run(1, each, "SELECT count(*) FROM t") for each in peers] == [[(1001,)]] * 2
+
+
+@soak
+@pytest.mark.timeout(900)
+def test_the_survivor_of_a_lost_cluster_is_restored(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST, OHIO, WEST, idle_seconds=1) as fleet, Service(tmp_path) as elsewhere:
+        cluster = fleet.client().create_cluster()
+        fleet.run(0, cluster, "CREATE TABLE t AS SELECT 7")
+        fleet.sleep()
+        fleet.kill(1, 2)
+        boreal("backup", tmp_path / "survivor", "--data", fleet.data(0) / "clusters" / cluster["identifier"] / "data")
+        identifier = boreal("service", "restore-cluster", tmp_path / "survivor", "--data", elsewhere.directory).strip()
+        with elsewhere.connect(elsewhere.client().get_cluster(identifier=identifier)) as connection:
+            assert connection.execute("TABLE t").fetchall() == [(7,)]

@@ -8,32 +8,32 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from deploy.config import ConfigError, load_settings
+from deploy.config import ConfigError, load, load_settings
 from deploy.fleet.identity import found
 from deploy.fleet.state import State
-from deploy.hosts import fleet_rollout
-from deploy.hosts.fleet_inventory import CONFIGURATION, FleetInventory, read_fleet
-from deploy.hosts.fleet_rollout import FINGERPRINT_NAME, KEY_FILE, UNFINISHED_FILE, FleetRollout
+from deploy.hosts.inventory import CONFIGURATION, Inventory, read_inventory
+from deploy.hosts.rollout import FINGERPRINT_NAME, KEY_FILE, SOCKET_FILE, UNFINISHED_FILE, Rollout
 from deploy.service.settings import ServiceSettings
-from tests.deploy.hosts.test_hosts import BARE
+from tests.deploy.hosts.test_hosts import BARE, PACKAGE
 
 HOSTS = "".join(f'hosts.h{n} = {{ address = "10.0.0.{n}", region = "north" }}\n' for n in range(3))
 
 
-def read(directory: Path, line: str = "") -> FleetInventory:
+def read(directory: Path, line: str = "") -> Inventory:
     (directory / "fleet.toml").write_text(f'domain = "example.com"\n{HOSTS}{line}')
-    return read_fleet(directory / "fleet.toml")
+    return read_inventory(directory / "fleet.toml")
 
 
-def inspect(directory: Path, keys: list[str], line: str = "", unfinished: str = "") -> tuple[str, list[list[str]]]:
+def inspect(directory: Path, keys: list[str], line: str = "", file: str = "") -> tuple[str, list[list[str]]]:
     """Return the findings and the plan for running hosts with these keys, after a line is added to the inventory."""
     facts = {}
     for (name, text), key in zip(read(directory).configurations().items(), keys, strict=True):
-        files = {CONFIGURATION: text, KEY_FILE: key, UNFINISHED_FILE: unfinished}
-        facts[name] = replace(BARE, is_active=True, release="1", files=files)
-    rollout = FleetRollout(read(directory, line), directory, directory, lambda: directory, print)
+        files = {CONFIGURATION: text, KEY_FILE: key, UNFINISHED_FILE: "", SOCKET_FILE: "", file: "1"}
+        facts[name] = replace(BARE, is_active=True, release=PACKAGE.name, files=files)
+    rollout = Rollout(read(directory, line), directory, directory, lambda: directory, print)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(fleet_rollout, "fetch_facts", lambda remote, *_: (facts[remote.name], 0.0))
+        patch.setattr("deploy.hosts.rollout.describe", lambda _: PACKAGE)
+        patch.setattr("deploy.hosts.rollout.fetch_facts", lambda remote, *_: (facts[remote.name], 0.0))
         findings = rollout.inspect_hosts(upgrade=False)
     return " ".join(each.text for host in findings.values() for each in host), list(rollout.plan().values())
 
@@ -49,9 +49,17 @@ def test_there_is_never_a_second_fleet(tmp_path: Path) -> None:
 
 def test_what_needs_a_restart(tmp_path: Path) -> None:
     assert inspect(tmp_path, ["k"] * 3) == ("", [[]] * 3)
-    assert inspect(tmp_path, ["k"] * 3, unfinished="1") == ("", [["restart the service"]] * 3)
+    assert inspect(tmp_path, ["k"] * 3, file=UNFINISHED_FILE) == ("", [["restart the service"]] * 3)
     assert "restart the service" in inspect(tmp_path, ["k"] * 3, "settings.awake_max = 5")[1][0]
     assert "fleet_port cannot be changed" in inspect(tmp_path, ["k"] * 3, "settings.fleet_port = 5")[0]
+
+
+def test_what_earlier_releases_had_is_refused(tmp_path: Path) -> None:
+    assert "disable boreal.socket" in inspect(tmp_path, [""] * 3, file=SOCKET_FILE)[0]
+    with pytest.raises(ConfigError, match="describes a single cluster"):
+        read(tmp_path, 'cluster = "shop"')
+    with pytest.raises(ConfigError, match="remove fork_gateways"):
+        load(None, {"BOREAL_FORK_GATEWAYS": "true"}, {})
 
 
 def test_settings(tmp_path: Path) -> None:

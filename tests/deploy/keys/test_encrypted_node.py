@@ -159,7 +159,7 @@ def test_revocation_stops_every_role(disk: Disk, tmp_path: Path) -> None:
     file = tmp_path / "key"
     settings = {"kms_key": key_file(file), "kms_check_seconds": "0.5", "range_replicas": "1", **SMALL}
     cluster = ScaleOut(disk.path, storage_nodes=1, gateways=0, **settings)
-    gateway = cluster.new_gateway(fork_gateways="true", peer_port="0")
+    gateway = cluster.new_gateway()
     with cluster:
         _fill(gateway)
         file.rename(tmp_path / "away")
@@ -215,24 +215,8 @@ def test_owner_can_lock_what_root_has_unlocked(disk: Disk, tmp_path: Path) -> No
     assert _is_locked(data)
 
 
-def test_probe_of_a_host_tells_the_states_apart(disk: Disk, tmp_path: Path) -> None:
-    def state(path: Path) -> str:
-        return probe._encryption(str(path), str(path if path.exists() else path.parent))
-
-    data = disk.path / "data"
-    assert (state(disk.path), state(data)) == ("mount point", "empty")
-    data.mkdir()
-    (data / "lock").touch()
-    assert state(data) == "plain"
-    uri = key_file(tmp_path / "key")
-    directory.encrypt_existing(data, uri)
-    assert (state(data), state(data / "below")) == ("encrypted", "foreign")
-    data.with_suffix(".encrypting").mkdir()  # as after a crash that has left old data
-    assert state(data) == "plain"
-    directory.encrypt_existing(data, uri)
-    assert state(data) == "encrypted"
-    assert fscrypt.remove_key(data)
-    assert state(data) == "locked"
+def test_the_probe_of_a_host_finds_encryption(disk: Disk) -> None:
+    assert probe._can_encrypt(str(disk.path))
 
 
 def test_file_system_without_encryption(tmp_path: Path) -> None:
@@ -240,4 +224,4 @@ def test_file_system_without_encryption(tmp_path: Path) -> None:
         output = boreal("start", "--data", disk.path / "data", "--kms-key", key_file(tmp_path / "key"), status=1)
         assert "tune2fs -O encrypt" in output
         assert not os.listdir(disk.path / "data")
-        assert probe._encryption(str(disk.path / "data"), str(disk.path)) == "unsupported"
+        assert not probe._can_encrypt(str(disk.path))

@@ -137,17 +137,6 @@ def test_sighup_reloads_certificates(server: Server, certificates: Path) -> None
     assert not trusts("old")
 
 
-def test_idle_exit_waits_for_a_client_that_is_logging_in() -> None:
-    with Server(idle_exit_seconds="2") as server, socket.create_connection(("127.0.0.1", server.port)) as client:
-        assert server.process is not None
-        time.sleep(3)
-        startup = b"\0\3\0\0user\0postgres\0\0"
-        client.sendall((len(startup) + 4).to_bytes(4, "big") + startup)
-        assert client.recv(9) == b"R\0\0\0\x08\0\0\0\0"  # AuthenticationOk
-        client.close()
-        assert server.process.wait(60) == 0
-
-
 @pytest.mark.parametrize(("key", "value"), [("cache_bytes", str(1 << 40)), ("pg_socket_directory", "/nonexistent")])
 def test_a_setting_that_does_not_fit_this_host_is_named(key: str, value: str, tmp_path: Path) -> None:
     with pytest.raises(RuntimeError, match=f"{key} {value}"):

@@ -1,0 +1,55 @@
+"""Move the cluster of an older inventory into a fleet on the same hosts, following docs/guides/upgrade.md.
+
+Method: the last build whose `boreal hosts` deployed single clusters installs one on three hosts with systemd.
+"""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+from loadtest.builds import checkout
+from tests.docs.transcript import code_blocks
+from tests.hosts import test_deploy
+from tests.hosts.machines import Machines
+from tests.hosts.test_deploy import ADDRESSES, ROOT, Operator
+
+pytestmark = test_deploy.pytestmark
+
+QUERY = """
+import psycopg, sys
+session = psycopg.connect(sys.argv[1], autocommit=True)
+print(session.execute("INSERT INTO t VALUES (DEFAULT) RETURNING (SELECT count(*) FROM t)").fetchone())
+"""
+
+
+def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
+    old, new = tmp_path / "shop.toml", tmp_path / "fleet.toml"
+    hosts = "".join(f'hosts.{name} = {{ address = "{each}", region = "north" }}\n' for name, each in ADDRESSES.items())
+    old.write_text(f'cluster = "shop"\n{hosts}')
+    new.write_text(f'domain = "example.com"\nsettings.profile = "postgres"\n{hosts}')
+    (place := Path(tempfile.gettempdir()) / "boreal-test-hosts").mkdir(exist_ok=True)
+    with closing(Machines(place, ADDRESSES)) as machines, checkout("413cc1c3") as earlier:
+        machines.boot()
+        n1, operator = machines.all[0], Operator(machines, tmp_path)
+        done = machines.operate(
+            "env", "-C", earlier, sys.executable, "-m", "deploy.cli", "hosts", "deploy", old, "--yes"
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        n1.run("boreal sql -c \"CREATE ROLE app LOGIN PASSWORD 'kept'; CREATE TABLE t (id serial PRIMARY KEY)\"")
+        before = n1.run("systemctl show boreal --property=MainPID")
+        operator.boreal("hosts", "deploy", new, "--yes")
+        assert n1.run("systemctl show boreal --property=MainPID") == before
+        n1.run("boreal sql -c 'INSERT INTO t VALUES (DEFAULT); ALTER TABLE t OWNER TO app'")
+        page = (ROOT / "docs/guides/upgrade.md").read_text("utf-8")
+        [commands] = [block for block in code_blocks(page, "sh") if "restore-cluster" in block]
+        identifier = n1.run(commands).split()[-1]
+        for machine in machines.all:
+            machine.run("systemctl disable --now boreal boreal-backup boreal-backup-expire.timer")
+        n1.remove()
+        target = f"host={identifier}.dsql.north.example.com hostaddr={ADDRESSES['n2']} user=app password=kept "
+        target += f"dbname=postgres sslmode=verify-full sslrootcert={tmp_path}/fleet/ca.pem"
+        while "(1,)" not in (done := machines.operate(sys.executable, "-c", QUERY, target)).stdout:
+            assert "CannotConnectNow" in done.stderr, done.stdout + done.stderr
