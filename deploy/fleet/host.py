@@ -131,7 +131,8 @@ class FleetHost:
 
     def check_adoption(self, cluster: Cluster) -> None:
         """Raise ApiError if the fleet cannot run a restored cluster in its regions."""
-        self._registry.check_room(adoption(cluster, self._own.name)["placement", cluster.identifier].slots)
+        changes = adoption(cluster, self._own.name, self._settings)
+        self._registry.check_room(changes["placement", cluster.identifier].slots)
 
     async def adopt(self, cluster: Cluster) -> None:
         """Enter a cluster that has been restored on this host. If this raises Unavailable, the host keeps trying."""

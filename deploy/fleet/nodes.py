@@ -16,7 +16,7 @@ from deploy.certificates import derive_secret, issue_derived
 from deploy.config import MemberSetting
 from deploy.fleet.control import Control
 from deploy.fleet.links import Links
-from deploy.fleet.placement import with_node
+from deploy.fleet.placement import new_placement, with_node
 from deploy.fleet.registry import MEMBERS
 from deploy.fleet.state import Changes, Host, Node, Placement, Row, Slot
 from deploy.fleet.tasks import EXPECTED, Tasks
@@ -43,14 +43,14 @@ def member_setting(placement: Placement, node: Node, host: Host) -> MemberSettin
     return MemberSetting(node.name, address, host.port, node.slot.role == "witness")
 
 
-def adoption(record: Cluster, host: str) -> Changes:
+def adoption(record: Cluster, host: str, settings: ServiceSettings) -> Changes:
     """Return the records that make a host's single node the founder of a replicated cluster."""
     key = record.identifier
     regions = {key: record.region} | {new_identifier(): region for region in record.peer_regions}
     slots = [Slot(region, "full", name) for name, region in regions.items()]
     if record.witness_region:
         slots.append(Slot(record.witness_region, "witness", key))
-    placement = Placement(key, tuple(slots * MEMBERS if len(slots) == 1 else slots))
+    placement = new_placement(slots * MEMBERS if len(slots) == 1 else slots, settings)
     changes: Changes = {("placement", key): with_node(placement, host, slots[0], is_founder=True)}
     for name, region in regions.items():
         peers = tuple(sorted(regions.keys() - {name}))
@@ -129,7 +129,7 @@ class LocalNodes:
         for record in records[:ADOPTIONS_MAX]:
             # Only a restored cluster has a region already. Like a copy, it takes no clients until it is replicated.
             status = "CREATING" if record.region else record.status
-            changes |= adoption(replace(record, region=region, status=status), self._links.name)
+            changes |= adoption(replace(record, region=region, status=status), self._links.name, self._settings)
         return changes
 
     async def _retire(self, request: tuple[str, int]) -> bool:
@@ -269,6 +269,7 @@ class LocalNodes:
             node.is_founder,
             member_setting(placement, node, hosts[node.host]),
             tuple([member_setting(placement, each, hosts[each.host]) for each in voters]),
+            conflict_window_seconds=placement.conflict_window_seconds,
         )
         # The node in charge of jobs delivers the streams of all regions.
         group = self._group(placement.key) if node.slot.role in ("full", "gateway") else []

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from deploy.fleet.links import Links
 from deploy.fleet.state import Host, Node, Placement, Slot, State
+from deploy.service.settings import ServiceSettings
 from journal.proposals.transaction_ids import LEASED_NODES
 
 _NUMBER_MAX = min(LEASED_NODES) - 1
@@ -35,6 +36,12 @@ class Capacity:
         up = [name for name in state.hosts if links.is_up(name) and links.present[name].has_space]
         roomy = {name for name in up if state.node_counts[name] < state.hosts[name].nodes_max}
         return cls(state.hosts, state.node_counts, roomy - unwanted, unwanted)
+
+
+def new_placement(slots: list[Slot], settings: ServiceSettings) -> Placement:
+    """Return the placement of a new journal, without nodes."""
+    window_seconds = settings.cluster_config().limits.conflict_window_seconds
+    return Placement(slots[0].cluster, tuple(slots), conflict_window_seconds=window_seconds)
 
 
 def choose(placement: Placement, capacity: Capacity) -> list[Host]:

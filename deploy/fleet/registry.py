@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from deploy.fleet.control import Control
 from deploy.fleet.links import Links, Unavailable
-from deploy.fleet.placement import Capacity, choose, with_node
+from deploy.fleet.placement import Capacity, choose, new_placement, with_node
 from deploy.fleet.state import Changes, Placement, Slot
 from deploy.service import model
 from deploy.service.clusters import Cluster, ClusterStore
@@ -152,7 +152,7 @@ class Registry:
 
     def _place(self, group: list[Cluster], slots: list[Slot]) -> Changes:
         first, capacity = group[0], Capacity.of(self._state, self._links)
-        placement = Placement(first.identifier, tuple(slots), release=self._state.hosts[self._links.name].release)
+        placement = replace(new_placement(slots, self._settings), release=self._state.hosts[self._links.name].release)
         founders = self._choose(placement, capacity)
         if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
             source = self._state.clusters[first.source.identifier]

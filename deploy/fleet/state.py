@@ -85,6 +85,8 @@ class Placement(msgspec.Struct, frozen=True):
         release: The latest release that all its members have run.
         extras: Its gateways and storage nodes. `nodes` has only the members.
         last_extra: The number of the latest of those. It is above those of all members, and is never used again.
+        conflict_window_seconds: The node setting, as of the journal's creation. Members with different values would
+            disagree on which transactions have committed.
     """
 
     journal: str
@@ -94,6 +96,7 @@ class Placement(msgspec.Struct, frozen=True):
     release: str = ""
     extras: tuple[Node, ...] = ()
     last_extra: int = 1000
+    conflict_window_seconds: int = 300
 
     @property
     def all_nodes(self) -> tuple[Node, ...]:

@@ -77,6 +77,7 @@ class Membership(msgspec.Struct, frozen=True):
     own: MemberSetting
     members: tuple[MemberSetting, ...]
     credentials: tuple[str, str] = ("", "")
+    conflict_window_seconds: int = 300
 
     @property
     def is_member(self) -> bool:
@@ -97,6 +98,7 @@ class Membership(msgspec.Struct, frozen=True):
             "peer_ca_file": authority,
             "peer_certificate_file": identity,
             "peer_key_file": identity,
+            "conflict_window_seconds": self.conflict_window_seconds,
         }
 
 

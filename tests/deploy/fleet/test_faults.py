@@ -209,3 +209,18 @@ def test_a_fleet_on_one_machine(tmp_path: Path) -> None:
     assert "earlier --regions" in boreal("serve", "--data", service.directory, "--regions", EAST, status=1)
     with Service(tmp_path, *flags) as service, service.connect(cluster, token) as connection:
         assert connection.execute("TABLE t").fetchall() == [(1,)]
+
+
+def test_members_agree_on_commits_although_their_hosts_have_other_settings(tmp_path: Path) -> None:
+    fleet = Fleet(tmp_path, *[EAST] * 3)
+    with fleet.config(1).open("a") as file:
+        file.write("cluster_settings = { conflict_window_seconds = 1 }\n")
+    with fleet:
+        cluster = fleet.client().create_cluster()
+        fleet.run(0, cluster, "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE other (id int)")
+        with fleet.connect(0, cluster) as connection:
+            connection.execute("BEGIN ISOLATION LEVEL SERIALIZABLE; TABLE t; INSERT INTO t VALUES (1)")
+            fleet.run(2, cluster, "INSERT INTO other VALUES (1)")
+            time.sleep(2)
+            connection.execute("COMMIT")
+        assert [fleet.run(number, cluster, "TABLE t") for number in range(3)] == [[(1,)]] * 3
