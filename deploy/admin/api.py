@@ -375,6 +375,12 @@ def await_commits(directory: Path) -> None:
         pass
 
 
+def commit_nothing(directory: Path) -> None:
+    """Make the member running in `directory` commit an event without writes. Raises ControlError."""
+    with _post(directory, "commit", Inquiry(), SECONDS_MAX):
+        pass
+
+
 def fetch_position(directory: Path) -> int:
     """Return the journal position of the node running in `directory`. Raise ControlError if there is none."""
     with _post(directory, "position", Inquiry(), SECONDS_MAX) as response:

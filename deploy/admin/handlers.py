@@ -70,6 +70,7 @@ class AdminHandlers:
             web.post("/control/barrier", self._barrier),
             web.post("/control/branch", self._branch),
             web.post("/control/checkpoint", self._checkpoint),
+            web.post("/control/commit", self._commit),
             web.post("/control/drain", self._drain),
             web.post("/control/erasure", self._erasure),
             web.post("/control/position", self._position),
@@ -190,6 +191,13 @@ class AdminHandlers:
     async def _barrier(self, request: web.Request) -> web.Response:
         await self._decode_request(request, Inquiry)
         return _answer(NO_JOURNAL if self._control.replica is None else await _await_commits(self._control.replica))
+
+    async def _commit(self, request: web.Request) -> web.Response:
+        await self._decode_request(request, Inquiry)
+        if (replica := self._control.replica) is None:
+            return _answer(NO_JOURNAL)
+        verdict = await replica.commit_nothing()
+        return _answer("" if verdict.committed else f"could not commit: {verdict.reason or verdict.outcome.name}")
 
     async def _branch(self, request: web.Request) -> web.StreamResponse:
         await self._decode_request(request, Inquiry)

@@ -23,7 +23,14 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, keep_awake, read_control_file
+from deploy.admin.api import (
+    ControlError,
+    borrow_checkpoint,
+    commit_nothing,
+    fetch_position,
+    keep_awake,
+    read_control_file,
+)
 from deploy.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.backup.journal_reader import BEHIND_SECONDS_MAX, JournalReader, RecordBoundary
 from deploy.backup.listing import (
@@ -230,13 +237,19 @@ class BackupWriter:
         """Back up everything that is committed now and return the number of events written.
 
         Unlike `advance`, this waits for large transactions, which a node writes to its event log after acknowledging
-        them. Raise BackupError if that takes longer than `BEHIND_SECONDS_MAX`.
+        them. Raise BackupError if that takes longer than `BEHIND_SECONDS_MAX`, and ControlError if the tables have no
+        event yet and no node can commit one.
         """
         try:
             position = fetch_position(self._directory)
         except ControlError:
             position = 0  # no node is running, so nothing is being committed
-        return self.advance_to(position)
+        count = self.advance_to(position)
+        if self.newest is None and (first := self._reader.first_position()) > 1:
+            # A new branch has tables but no event, and a backup cannot be restored without one.
+            commit_nothing(self._directory)
+            return self.advance_to(first)
+        return count
 
     def advance_to(self, position: int) -> int:
         """Back up the journal at least up to a position that is committed, like `advance_to_now`."""

@@ -204,6 +204,16 @@ def test_a_branch_has_all_or_nothing_of_a_large_transaction(source: Server, tmp_
 
 
 @soak
+def test_a_branch_without_commits_can_be_backed_up(source: Server, tmp_path: Path) -> None:
+    branch(source.data, tmp_path)
+    with Server(tmp_path) as node:
+        boreal("backup", tmp_path / "backup", "--data", node.data)
+    boreal("restore", tmp_path / "backup", "--data", tmp_path / "restored/data")
+    with Server(tmp_path / "restored") as node:
+        assert run(node.dsn, "TABLE t") == [(1, "old")]
+
+
+@soak
 def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
     old, new = LocalCluster.make(tmp_path / "old"), LocalCluster.make(tmp_path / "new", regions=1, witness=False)
     try:
