@@ -24,7 +24,7 @@ from deploy.fleet.nodes import RETIRE, member_setting
 from deploy.fleet.placement import Capacity, plan
 from deploy.fleet.state import Changes, Node, Placement
 from deploy.fleet.tasks import Tasks, log_failure
-from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore, Failure
+from deploy.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore, Failure
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
 from journal.remote.channel import Kind
@@ -129,8 +129,12 @@ class Repair:
         for key in sorted(set(due) - self._running, key=lambda each: self._tried_at.get(each, 0.0)):
             has_turn = key == SYSTEM or len(self._running) < REPAIRS_MAX
             if has_turn and now > self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
-                self._running.add(key)
-                self._tasks.spawn(self._work(key))
+                placement = self._state.placements[key]
+                node = self.steward(placement) or self._to_wake(placement)
+                # A copy can take hours, and must not use up a turn in the meantime.
+                if node and (record := self._store.get(node.identifier)) and record.status != "CREATING":
+                    self._running.add(key)
+                    self._tasks.spawn(self._work(key, record))
 
     def _is_due(self, placement: Placement, capacity: Capacity) -> bool:
         if self.steward(placement) is not None:
@@ -179,16 +183,12 @@ class Repair:
             placement, Capacity.of(self._state, self._links, [*self.lost, *broken]) if len(broken) == 1 else capacity
         )
 
-    async def _work(self, key: str) -> None:
+    async def _work(self, key: str, record: Cluster) -> None:
         try:
-            placement = self._state.placements.get(key)
-            node = (self.steward(placement) or self._to_wake(placement)) if placement is not None else None
-            if node is None or (record := self._store.get(node.identifier)) is None or record.status == "CREATING":
-                return
             self._tried_at[key] = time.monotonic()
             self._wake_counts[key] += 1
             if record.status == "ACTIVE":
-                async with self._supervisor.awake(node.identifier):
+                async with self._supervisor.awake(record.identifier):
                     while await self._step(key):
                         pass
             await self._control.change(partial(self._conclude_copy, key))

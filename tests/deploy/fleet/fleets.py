@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
+import os
 import shutil
 import subprocess
 import sys
@@ -125,6 +127,28 @@ class Fleet:
         [found] = [each for each in self.status().placements if identifier in [slot.cluster for slot in each.slots]]
         names = {node.host for node in found.nodes if node.state == "member"}
         return {number for number in self.services if self.name(number) in names}
+
+    def nodes_of(self, cluster: Described) -> list[tuple[int, str]]:
+        """Return the host and the state of each node of a single-region cluster, oldest first. The hosts must run."""
+        [found] = [each for each in self.status().placements if each.key == cluster["identifier"]]
+        numbers = {self.name(number): number for number in self.services}
+        return [(numbers[node.host], node.state) for node in found.nodes]
+
+    def drain(self, name: str) -> None:
+        boreal("fleet", "drain", name, "--data", self.data(min(self.services)))
+
+    def branch(self, source: Described) -> Described:
+        point = {"sourceClusterIdentifier": source["identifier"]}
+        return dict(self.client(parameter_validation=False).create_cluster(source={"pointInTime": point}))
+
+    @contextlib.contextmanager
+    def branches_blocked(self, number: int, source: Described) -> Iterator[None]:
+        """Take the lock on a member's list of branches, for which each new branch waits."""
+        with contextlib.ExitStack() as closing:
+            descriptor = os.open(self.data(number) / "clusters" / source["identifier"] / "data", os.O_RDONLY)
+            closing.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            yield
 
     def sleep(self) -> None:
         """Wait until only the system cluster has processes."""

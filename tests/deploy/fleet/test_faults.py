@@ -224,3 +224,15 @@ def test_members_agree_on_commits_although_their_hosts_have_other_settings(tmp_p
             time.sleep(2)
             connection.execute("COMMIT")
         assert [fleet.run(number, cluster, "TABLE t") for number in range(3)] == [[(1,)]] * 3
+
+
+def test_slow_copies_do_not_delay_repairs(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4) as fleet:
+        source = fleet.client().create_cluster()
+        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
+        (steward, _), (drained, _), _ = fleet.nodes_of(source)
+        with fleet.branches_blocked(steward, source):
+            for _ in range(30):  # the order of the turns is arbitrary
+                fleet.branch(source)
+            fleet.drain(fleet.name(drained))
+            until(lambda: drained not in fleet.hosts_of(source["identifier"]))
