@@ -92,6 +92,7 @@ class Repair:
     def forgotten(self) -> Changes:
         """Return the changes for hosts that are gone: their unreplicated copies fail, and empty hosts are deleted."""
         state = self._state
+        self._observe(time.monotonic())  # a host that has just started had heard no other at its last check
         gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
         changes: Changes = {("host", name): None for name in gone if not state.node_counts[name]}
         for cluster in state.clusters.values() if gone else ():

@@ -236,3 +236,14 @@ def test_slow_copies_do_not_delay_repairs(tmp_path: Path) -> None:
                 fleet.branch(source)
             fleet.drain(fleet.name(drained))
             until(lambda: drained not in fleet.hosts_of(source["identifier"]))
+
+
+def test_a_drained_host_stays_drained_when_another_restarts(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 5) as fleet:
+        drained, other = set(fleet.services) - fleet.hosts_of("system")
+        fleet.drain(fleet.name(drained))
+        for _ in range(3):
+            fleet.stop(other)
+            fleet.start(other)
+            fleet.settle()
+            assert [each.host.name for each in fleet.status().hosts if each.host.is_draining] == [fleet.name(drained)]
