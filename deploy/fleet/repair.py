@@ -96,9 +96,12 @@ class Repair:
         gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
         changes: Changes = {("host", name): None for name in gone if not state.node_counts[name]}
         for cluster in state.clusters.values() if gone else ():
-            if cluster.status == "CREATING" and state.placements[cluster.placement].nodes[0].host in gone:
-                failure = Failure("INTERNAL_ERROR", "the host that was making the copy has been lost")
+            # With fewer than three members, any host may be needed for a quorum. No client has used the files.
+            placement = state.placements[cluster.placement] if cluster.status in ("CREATING", "FAILED") else None
+            if placement is not None and any(node.host in gone for node in placement.nodes):
+                failure = cluster.failure or Failure("INTERNAL_ERROR", "a host that was making the copy has been lost")
                 changes["cluster", cluster.identifier] = replace(cluster, status="FAILED", failure=failure)
+                changes["placement", placement.key] = replace(placement, nodes=(), extras=())
         return changes
 
     def _observe(self, now: float) -> None:

@@ -247,3 +247,26 @@ def test_a_drained_host_stays_drained_when_another_restarts(tmp_path: Path) -> N
             fleet.start(other)
             fleet.settle()
             assert [each.host.name for each in fleet.status().hosts if each.host.is_draining] == [fleet.name(drained)]
+
+
+def test_a_copy_that_loses_its_second_member_fails_and_releases_its_hosts(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4) as fleet:
+        source = fleet.client().create_cluster()
+        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
+        founder = fleet.nodes_of(source)[0][0]
+        with fleet.branches_blocked(founder, source):
+            copy = fleet.branch(source)
+            obstacles = {number: fleet.data(number) / "clusters" / copy["identifier"] for number in fleet.services}
+            for number in obstacles.keys() - {founder}:
+                obstacles[number].touch()
+        until(lambda: len(fleet.nodes_of(copy)) == 3)
+        _, (second, _), (third, _) = fleet.nodes_of(copy)
+        obstacles[second].unlink()
+        until(lambda: (second, "member") in fleet.nodes_of(copy))
+        name = fleet.name(second)
+        fleet.destroy(second)
+        obstacles[third].unlink()
+        fleet.drain(name)
+        until(lambda: fleet.client().get_cluster(identifier=copy["identifier"])["status"] == "FAILED")
+        fleet.settle()
+        until(lambda: not obstacles[founder].exists())
