@@ -86,7 +86,8 @@ class LocalNodes:
         self._identifiers: dict[str, set[str]] = {}  # by placement
         for record in store.all():
             self._identifiers.setdefault(record.placement, set()).add(record.identifier)
-        self._stale = {*self._state.placements, *self._identifiers} - {""}
+        unplaced = self._identifiers.get("", set())
+        self._stale = {*self._state.placements, *self._identifiers, *(unplaced & self._state.deleted)} - {""}
         self._are_keys_stale = True
         self._unapplied: set[str] = set()
         self._wake = tasks.repeat("update this host's clusters", self._apply)
@@ -211,6 +212,8 @@ class LocalNodes:
         nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
         wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
         present = self._identifiers.setdefault(key, set())
+        if placement is None and store.get(key) is not None:  # the host may have stopped before it saved the adoption
+            present.add(key)
         for identifier in list(present):
             old, new = store.get(identifier), wanted.get(identifier)
             if old is not None and (new is None or _address(old) != _address(new)):

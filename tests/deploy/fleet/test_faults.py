@@ -270,3 +270,21 @@ def test_a_copy_that_loses_its_second_member_fails_and_releases_its_hosts(tmp_pa
         until(lambda: fleet.client().get_cluster(identifier=copy["identifier"])["status"] == "FAILED")
         fleet.settle()
         until(lambda: not obstacles[founder].exists())
+
+
+def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Path) -> None:
+    with Service(tmp_path / "1") as plain:
+        cluster = plain.client().create_cluster(deletionProtectionEnabled=False)
+    record = plain.directory / "clusters" / cluster["identifier"] / "cluster.json"
+    unadopted = record.read_bytes()
+    with Fleet(tmp_path, *[EAST] * 3) as fleet:
+        fleet.kill(1)
+        record.write_bytes(unadopted)
+        for file in fleet.data(1).glob("fleet.db*"):  # its copy of the state lacked the adoption too
+            file.unlink()
+        until(lambda: "system cluster is unavailable" not in str(fleet.status().problems))
+        fleet.client(key=plain.key).delete_cluster(identifier=cluster["identifier"])
+        fleet.start(1)
+        with pytest.raises(psycopg.OperationalError, match="does not exist"):
+            fleet.connect(1, cluster, key=plain.key)
+        until(lambda: not record.parent.exists())
