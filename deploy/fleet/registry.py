@@ -156,14 +156,16 @@ class Registry:
         founders = self._choose(placement, capacity)
         if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
             source = self._state.clusters[first.source.identifier]
+            origin = self._state.placements[source.placement]
             founders = [
                 node.host
-                for node in self._state.placements[source.placement].nodes
+                for node in origin.nodes
                 if node.identifier == source.identifier and node.state == "member" and node.host in capacity.open
+                if self._links.can_run(node.host, origin)
             ][:1]
             if not founders:
                 raise over_quota(
-                    source.identifier, "hosts", "no host of the source is up and has room: try again later"
+                    source.identifier, "hosts", "no host of the source has a working member and room: try again later"
                 )
         for host, slot in zip(founders, slots, strict=False):
             placement = with_node(placement, host, slot, is_founder=True)

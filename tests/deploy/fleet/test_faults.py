@@ -288,3 +288,17 @@ def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Pa
         with pytest.raises(psycopg.OperationalError, match="does not exist"):
             fleet.connect(1, cluster, key=plain.key)
         until(lambda: not record.parent.exists())
+
+
+def test_a_copy_is_not_made_from_a_damaged_member(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3) as fleet:
+        source = fleet.client().create_cluster()
+        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
+        (damaged, _), (other, _), _ = fleet.nodes_of(source)
+        fleet.sleep()
+        (fleet.data(damaged) / "clusters" / source["identifier"] / "data/journal/identity").write_bytes(b"damage")
+        until(lambda: fleet.run(other, source, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
+        copy = fleet.branch(source)
+        assert fleet.nodes_of(copy)[0][0] != damaged
+        fleet.client().get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
+        assert fleet.run(damaged, copy, "TABLE t") == [(1,)]
