@@ -16,6 +16,7 @@ from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
 from journal.proposals.large_transaction import LargeTransaction
+from journal.proposals.transaction_ids import LEASED_NODES
 from storage.cache.column_pages import ReadAhead
 
 READ_AHEAD_SECONDS = 0.5
@@ -81,6 +82,14 @@ class MemberSql(SqlPart):
         if self._for_gateways is None:
             return self._replica.reads.has_lease
         return self._for_gateways.leads_alone or super().is_in_charge()
+
+    def _clean_up_after_members(self) -> None:
+        def is_removed(node_id: int) -> bool:
+            return node_id not in LEASED_NODES and not self._replica.transport.may_be_member(node_id)
+
+        if self._replica.is_leader:  # another member may have a removal in its log that will not be committed
+            self.services.slots.disown_all(is_removed)
+            self.services.presence.clear_all(is_removed)
 
     def _keep_conflicts_since(self, snapshot: int) -> None:
         self._replica.machine.adjudicator.kept_since = snapshot

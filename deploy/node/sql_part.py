@@ -369,6 +369,7 @@ class SqlPart(ABC):
         )
         while True:
             self._keep_number()
+            self._clean_up_after_members()
             if self.config.node.members and self.is_in_charge():
                 expiry.poll()
                 services.slots.disown_all(partial(has_left, services.view))
@@ -393,6 +394,9 @@ class SqlPart(ABC):
 
     def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number
         """Renew the lease on this node's number. Raise LeaseLost if it has been revoked."""
+
+    def _clean_up_after_members(self) -> None:  # noqa: B027 - only a member can lead
+        """Release what the sessions of removed members have left in the journal."""
 
     @property
     def has_jobs(self) -> bool:

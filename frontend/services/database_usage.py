@@ -2,9 +2,9 @@
 
 Each node has one row, which it rewrites a second or two after its set of databases changes. The information is
 therefore approximate, but connecting has no extra cost. Sessions that the check misses are terminated after the drop
-(`frontend.session.protocol.dropped_databases`). The row of a crashed node counts until the node restarts, its leased
-number expires, or the drop is forced. DROP DATABASE uses the rows only of nodes that it cannot ask: those of other
-regions, and silent ones.
+(`frontend.session.protocol.dropped_databases`). The row of a crashed node counts until the node restarts or is
+removed, its leased number expires, or the drop is forced. DROP DATABASE uses the rows only of nodes that it cannot ask:
+those of other regions, and silent ones.
 
 The `postgres` database cannot be dropped, so sessions in it are not recorded.
 """
@@ -85,6 +85,13 @@ class DatabaseUsage:
 
         self._journal.propose(Proposal(self._next_number(), view.snapshot, [write]), decided)
         return True
+
+    def clear_all(self, is_gone: Callable[[int], bool]) -> None:
+        """Clear the rows of the nodes that will never return. A later call retries a failure."""
+        rows = all_pairs(self._view.store.scan(_PREFIX, keys.successor(_PREFIX), self._view.snapshot))
+        writes = [(key, b"", int(WriteKind.UNCHECKED)) for key, _ in rows if is_gone(int.from_bytes(key[-4:]))]
+        if writes:
+            self._journal.propose(Proposal(self._next_number(), self._view.snapshot, writes), lambda _: None)
 
     def nodes_in(self, database: int) -> set[int]:
         """Return the IDs of the nodes whose row names the database."""

@@ -97,6 +97,7 @@ class Hello(msgspec.Struct, array_like=True):
             this one cannot decode.
         has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
         record_format: The newest format of records that the sender can read (`RECORD_FORMAT`).
+        node_id: The sender's number in transaction IDs and in the records of its sessions. None from earlier releases.
     """
 
     version: int
@@ -112,6 +113,7 @@ class Hello(msgspec.Struct, array_like=True):
     takes_region_messages: bool = False
     has_gateway: bool = False
     record_format: int = 1
+    node_id: int | None = None
 
 
 class Welcome(msgspec.Struct, array_like=True):
@@ -200,12 +202,13 @@ async def dial(
     region: str = "",
     *,
     has_gateway: bool = False,
+    node_id: int | None = None,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
-    hello.record_format = RECORD_FORMAT
+    hello.record_format, hello.node_id = RECORD_FORMAT, node_id
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -254,7 +257,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         on_feed, on_channel: Serve connections that request a feed or a channel.
         identity: Identity of this node's data directory.
         region: This node's region label.
-        has_gateway: Whether this node serves SQL.
+        has_gateway, node_id: Whether this node serves SQL, and its number.
         own_membership: Returns this node's membership record according to its log, or None.
         has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
             directory for that member.
@@ -298,6 +301,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._hellos: dict[str, Hello] = {}
         self.region = ""
         self.has_gateway = False
+        self.node_id: int | None = None
         self._serving: set[asyncio.Task[None]] = set()
         self._writers: dict[str, asyncio.StreamWriter] = {}
         self._connections: dict[str, int] = {}
@@ -535,6 +539,11 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         hellos = [self._hellos.get(peer.name) for peer in self.peers]
         return all(hello is not None and hello.record_format >= record_format for hello in hellos)
 
+    def may_be_member(self, node_id: int) -> bool:
+        """Check whether a member has this number, or has not told this process which it has."""
+        ids = [self._hellos[name].node_id if name in self._hellos else None for name in self._peers]
+        return node_id == self.node_id or node_id in ids or None in ids
+
     def identity_of(self, name: str) -> int:
         """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""
         return self._hellos[name].identity if name in self._inbound_of else 0
@@ -559,6 +568,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self.own_membership(),
                     self.region,
                     has_gateway=self.has_gateway,
+                    node_id=self.node_id,
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)

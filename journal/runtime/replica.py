@@ -184,7 +184,7 @@ class Replica:
             server_tls=self._server_tls,
             client_tls=self._client_tls,
         )
-        self.transport.region = settings.region
+        self.transport.region, self.transport.node_id = settings.region, settings.node
         self.transport.has_gateway = settings.has_gateway and not settings.witness
         self.consensus = Consensus(
             environment,

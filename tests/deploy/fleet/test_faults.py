@@ -302,3 +302,22 @@ def test_a_copy_is_not_made_from_a_damaged_member(tmp_path: Path) -> None:
         assert fleet.nodes_of(copy)[0][0] != damaged
         fleet.client().get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
         assert fleet.run(damaged, copy, "TABLE t") == [(1,)]
+
+
+def test_the_sessions_of_a_replaced_member_hold_nothing(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4, profile="postgres") as fleet:
+        cluster = fleet.client().create_cluster()
+        lost, *others = fleet.hosts_of(cluster["identifier"])
+        fleet.run(lost, cluster, "CREATE DATABASE other")
+        name, slots = fleet.name(lost), "SELECT slot_name FROM pg_replication_slots"
+        with contextlib.ExitStack() as closing:
+            for number, database in ((lost, "other"), (others[0], "postgres"), (others[1], "postgres")):
+                session = closing.enter_context(fleet.services[number].connect(cluster, database=database))
+                session.execute("SELECT pg_create_logical_replication_slot(%s, 'pgoutput', true)", [f"s{number}"])
+            time.sleep(2)  # a node records its databases once a second
+            closing.enter_context(fleet.frozen(lost))  # the members of a killed service would stop cleanly
+            fleet.drain(name)
+            fleet.settle()
+            until(lambda: (f"s{lost}",) not in fleet.run(others[0], cluster, slots))
+            fleet.run(others[0], cluster, "DROP DATABASE other")
+            assert set(fleet.run(others[0], cluster, slots)) == {(f"s{number}",) for number in others}
