@@ -24,7 +24,7 @@ from deploy.fleet.nodes import RETIRE, member_setting
 from deploy.fleet.placement import Capacity, plan
 from deploy.fleet.state import Changes, Node, Placement
 from deploy.fleet.tasks import Tasks, log_failure
-from deploy.service.clusters import DATA_NAME, SYSTEM, ClusterStore, Failure
+from deploy.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore, Failure
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
 from journal.remote.channel import Kind
@@ -92,12 +92,16 @@ class Repair:
     def forgotten(self) -> Changes:
         """Return the changes for hosts that are gone: their unreplicated copies fail, and empty hosts are deleted."""
         state = self._state
+        self._observe(time.monotonic())  # a host that has just started had heard no other at its last check
         gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
         changes: Changes = {("host", name): None for name in gone if not state.node_counts[name]}
         for cluster in state.clusters.values() if gone else ():
-            if cluster.status == "CREATING" and state.placements[cluster.placement].nodes[0].host in gone:
-                failure = Failure("INTERNAL_ERROR", "the host that was making the copy has been lost")
+            # With fewer than three members, any host may be needed for a quorum. No client has used the files.
+            placement = state.placements[cluster.placement] if cluster.status in ("CREATING", "FAILED") else None
+            if placement is not None and any(node.host in gone for node in placement.nodes):
+                failure = cluster.failure or Failure("INTERNAL_ERROR", "a host that was making the copy has been lost")
                 changes["cluster", cluster.identifier] = replace(cluster, status="FAILED", failure=failure)
+                changes["placement", placement.key] = replace(placement, nodes=(), extras=())
         return changes
 
     def _observe(self, now: float) -> None:
@@ -129,8 +133,12 @@ class Repair:
         for key in sorted(set(due) - self._running, key=lambda each: self._tried_at.get(each, 0.0)):
             has_turn = key == SYSTEM or len(self._running) < REPAIRS_MAX
             if has_turn and now > self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
-                self._running.add(key)
-                self._tasks.spawn(self._work(key))
+                placement = self._state.placements[key]
+                node = self.steward(placement) or self._to_wake(placement)
+                # A copy can take hours, and must not use up a turn in the meantime.
+                if node and (record := self._store.get(node.identifier)) and record.status != "CREATING":
+                    self._running.add(key)
+                    self._tasks.spawn(self._work(key, record))
 
     def _is_due(self, placement: Placement, capacity: Capacity) -> bool:
         if self.steward(placement) is not None:
@@ -179,16 +187,12 @@ class Repair:
             placement, Capacity.of(self._state, self._links, [*self.lost, *broken]) if len(broken) == 1 else capacity
         )
 
-    async def _work(self, key: str) -> None:
+    async def _work(self, key: str, record: Cluster) -> None:
         try:
-            placement = self._state.placements.get(key)
-            node = (self.steward(placement) or self._to_wake(placement)) if placement is not None else None
-            if node is None or (record := self._store.get(node.identifier)) is None or record.status == "CREATING":
-                return
             self._tried_at[key] = time.monotonic()
             self._wake_counts[key] += 1
             if record.status == "ACTIVE":
-                async with self._supervisor.awake(node.identifier):
+                async with self._supervisor.awake(record.identifier):
                     while await self._step(key):
                         pass
             await self._control.change(partial(self._conclude_copy, key))

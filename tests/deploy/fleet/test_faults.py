@@ -209,3 +209,115 @@ def test_a_fleet_on_one_machine(tmp_path: Path) -> None:
     assert "earlier --regions" in boreal("serve", "--data", service.directory, "--regions", EAST, status=1)
     with Service(tmp_path, *flags) as service, service.connect(cluster, token) as connection:
         assert connection.execute("TABLE t").fetchall() == [(1,)]
+
+
+def test_members_agree_on_commits_although_their_hosts_have_other_settings(tmp_path: Path) -> None:
+    fleet = Fleet(tmp_path, *[EAST] * 3)
+    with fleet.config(1).open("a") as file:
+        file.write("cluster_settings = { conflict_window_seconds = 1 }\n")
+    with fleet:
+        cluster = fleet.client().create_cluster()
+        fleet.run(0, cluster, "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE other (id int)")
+        with fleet.connect(0, cluster) as connection:
+            connection.execute("BEGIN ISOLATION LEVEL SERIALIZABLE; TABLE t; INSERT INTO t VALUES (1)")
+            fleet.run(2, cluster, "INSERT INTO other VALUES (1)")
+            time.sleep(2)
+            connection.execute("COMMIT")
+        assert [fleet.run(number, cluster, "TABLE t") for number in range(3)] == [[(1,)]] * 3
+
+
+def test_slow_copies_do_not_delay_repairs(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4) as fleet:
+        source = fleet.client().create_cluster()
+        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
+        (steward, _), (drained, _), _ = fleet.nodes_of(source)
+        with fleet.branches_blocked(steward, source):
+            for _ in range(30):  # the order of the turns is arbitrary
+                fleet.branch(source)
+            fleet.drain(fleet.name(drained))
+            until(lambda: drained not in fleet.hosts_of(source["identifier"]))
+
+
+def test_a_drained_host_stays_drained_when_another_restarts(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 5) as fleet:
+        drained, other = set(fleet.services) - fleet.hosts_of("system")
+        fleet.drain(fleet.name(drained))
+        for _ in range(3):
+            fleet.stop(other)
+            fleet.start(other)
+            fleet.settle()
+            assert [each.host.name for each in fleet.status().hosts if each.host.is_draining] == [fleet.name(drained)]
+
+
+def test_a_copy_that_loses_its_second_member_fails_and_releases_its_hosts(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4) as fleet:
+        source = fleet.client().create_cluster()
+        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
+        founder = fleet.nodes_of(source)[0][0]
+        with fleet.branches_blocked(founder, source):
+            copy = fleet.branch(source)
+            obstacles = {number: fleet.data(number) / "clusters" / copy["identifier"] for number in fleet.services}
+            for number in obstacles.keys() - {founder}:
+                obstacles[number].touch()
+        until(lambda: len(fleet.nodes_of(copy)) == 3)
+        _, (second, _), (third, _) = fleet.nodes_of(copy)
+        obstacles[second].unlink()
+        until(lambda: (second, "member") in fleet.nodes_of(copy))
+        name = fleet.name(second)
+        fleet.destroy(second)
+        obstacles[third].unlink()
+        fleet.drain(name)
+        until(lambda: fleet.client().get_cluster(identifier=copy["identifier"])["status"] == "FAILED")
+        fleet.settle()
+        until(lambda: not obstacles[founder].exists())
+
+
+def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Path) -> None:
+    with Service(tmp_path / "1") as plain:
+        cluster = plain.client().create_cluster(deletionProtectionEnabled=False)
+    record = plain.directory / "clusters" / cluster["identifier"] / "cluster.json"
+    unadopted = record.read_bytes()
+    with Fleet(tmp_path, *[EAST] * 3) as fleet:
+        fleet.kill(1)
+        record.write_bytes(unadopted)
+        for file in fleet.data(1).glob("fleet.db*"):  # its copy of the state lacked the adoption too
+            file.unlink()
+        until(lambda: "system cluster is unavailable" not in str(fleet.status().problems))
+        fleet.client(key=plain.key).delete_cluster(identifier=cluster["identifier"])
+        fleet.start(1)
+        with pytest.raises(psycopg.OperationalError, match="does not exist"):
+            fleet.connect(1, cluster, key=plain.key)
+        until(lambda: not record.parent.exists())
+
+
+def test_a_copy_is_not_made_from_a_damaged_member(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3) as fleet:
+        source = fleet.client().create_cluster()
+        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
+        (damaged, _), (other, _), _ = fleet.nodes_of(source)
+        fleet.sleep()
+        (fleet.data(damaged) / "clusters" / source["identifier"] / "data/journal/identity").write_bytes(b"damage")
+        until(lambda: fleet.run(other, source, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
+        copy = fleet.branch(source)
+        assert fleet.nodes_of(copy)[0][0] != damaged
+        fleet.client().get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
+        assert fleet.run(damaged, copy, "TABLE t") == [(1,)]
+
+
+def test_the_sessions_of_a_replaced_member_hold_nothing(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 4, profile="postgres") as fleet:
+        cluster = fleet.client().create_cluster()
+        lost, *others = fleet.hosts_of(cluster["identifier"])
+        fleet.run(lost, cluster, "CREATE DATABASE other")
+        name, slots = fleet.name(lost), "SELECT slot_name FROM pg_replication_slots"
+        with contextlib.ExitStack() as closing:
+            for number, database in ((lost, "other"), (others[0], "postgres"), (others[1], "postgres")):
+                session = closing.enter_context(fleet.services[number].connect(cluster, database=database))
+                session.execute("SELECT pg_create_logical_replication_slot(%s, 'pgoutput', true)", [f"s{number}"])
+            time.sleep(2)  # a node records its databases once a second
+            closing.enter_context(fleet.frozen(lost))  # the members of a killed service would stop cleanly
+            fleet.drain(name)
+            fleet.settle()
+            until(lambda: (f"s{lost}",) not in fleet.run(others[0], cluster, slots))
+            fleet.run(others[0], cluster, "DROP DATABASE other")
+            assert set(fleet.run(others[0], cluster, slots)) == {(f"s{number}",) for number in others}
