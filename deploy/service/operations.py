@@ -237,17 +237,24 @@ class Operations:
             raise invalid(
                 "the regions of a cluster can be changed only while it is PENDING_SETUP: create a new cluster"
             )
+        for each in (new, *self._peers(new)):  # the copying starts with the last peering, which may be months later
+            if each.status == "PENDING_SETUP" and each.source and (source := self._store.get(each.source.identifier)):
+                self._require_copying(source, caller)
         return new
 
     def _peers(self, cluster: Cluster) -> list[Cluster]:
         return list(filter(None, map(self._store.get, cluster.peers)))
 
+    def _require_copying(self, source: Cluster, caller: Caller) -> None:
+        caller.require("CreateClusterFromSource", self._arn(source), source.policy)
+        if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
+            caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
+
     def _with_source(self, cluster: Cluster, point: model.PointInTimeSource, caller: Caller, now: float) -> Cluster:
         source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
         if source.account != cluster.account:
             raise invalid("the source cluster must be in the same account as the new cluster")
-        if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
-            caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
+        self._require_copying(source, caller)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
         if point.target is not None:

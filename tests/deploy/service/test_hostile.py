@@ -54,6 +54,26 @@ def test_a_copy_is_no_way_around_a_policy(tmp_path: Path) -> None:
     assert asyncio.run(copy_under('"dsql:DbConnect*"'))["status"] == "CREATING"
 
 
+def test_a_copy_that_waits_for_its_peers_is_no_way_around_a_later_policy(tmp_path: Path) -> None:
+    async def peer_under(denied: str) -> None:
+        settings = ServiceSettings(data_directory=str(tmp_path), fleet_host="127.0.0.1")
+        store = ClusterStore(settings)
+        await store.save(CLUSTER)
+        operations, wanted = Operations(settings, store, None), model.MultiRegionProperties("us-west-2")
+        source = model.ClusterSource(model.PointInTimeSource(NAME))
+        branch = await operations.call(model.CreateCluster(wanted, source=source), ADMIN)
+        peer = await operations.call(model.CreateCluster(wanted), ADMIN)
+        policy = f'{{"Statement": {{"Effect": "Deny", "Principal": "*", "Action": "{denied}", "Resource": "*"}}}}'
+        await store.save(replace(CLUSTER, policy=policy))
+        for one, other in ((branch, peer), (peer, branch)):
+            request = model.UpdateCluster(one["identifier"], replace(wanted, clusters=(other["arn"],)))
+            with pytest.raises(model.ApiError, match=f"not authorized to perform: {denied}"):
+                await operations.call(request, ADMIN)
+
+    for action in ("dsql:CreateClusterFromSource", "dsql:DeleteClusterPolicy"):
+        asyncio.run(peer_under(action))
+
+
 def test_a_source_is_not_deleted_while_its_copy_is_being_recorded(tmp_path: Path) -> None:
     async def race() -> None:
         settings = ServiceSettings(data_directory=str(tmp_path))
