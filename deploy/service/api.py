@@ -108,6 +108,7 @@ class _Handler:
         self._keys = AccessKeys(settings.access_keys_file)
         self._audit = AuditLog(settings.directory, settings.audit_bytes_max)
         self._call_count = 0
+        self._turn = asyncio.Lock()
 
     async def handle(self, name: str, request: web.Request) -> web.Response:
         authorization = request.headers.get("Authorization", "")
@@ -157,6 +158,8 @@ class _Handler:
             raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
         self._call_count += 1
         try:
+            async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
+                await asyncio.sleep(0)
             return await self._operations.call(
                 decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships)
             )

@@ -16,7 +16,7 @@ import secrets
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from fnmatch import fnmatchcase
+from functools import lru_cache
 from pathlib import Path
 
 import msgspec
@@ -86,14 +86,35 @@ def account_of(arn: str) -> str:
     return arn.split(":")[4]
 
 
+def matches(text: str, pattern: str) -> bool:
+    """Check whether a pattern with the wildcards `*` and `?` covers a text, in time proportional to the pattern.
+
+    Tenants write these patterns. `fnmatch` needs 0.3 s to compile a long one, and caches 32,768 of a megabyte each.
+    """
+    places, ends = _places(text), 1  # bit N of `ends`: the pattern so far covers the first N characters
+    for character in pattern:
+        if not (ends := ends | -ends if character == "*" else (ends & places.get(character, 0)) << 1):
+            return False
+    return bool(ends >> len(text) & 1)
+
+
+@lru_cache(64)
+def _places(text: str) -> dict[str, int]:
+    """Return a bit mask of the places in the text that each character of a pattern matches."""
+    places = {"?": (1 << len(text)) - 1}
+    for place, character in enumerate(text):
+        places[character] = places.get(character, 0) | 1 << place
+    return places
+
+
 def matches_action(action: str, patterns: Sequence[str]) -> bool:
     """Check whether one of the patterns covers the action. Case does not matter."""
-    return any(fnmatchcase(action.lower(), pattern.lower()) for pattern in patterns)
+    return any(matches(action.lower(), pattern.lower()) for pattern in patterns)
 
 
 def require_known_actions(patterns: Sequence[str], error: type[Exception]) -> None:
     """Raise `error` if a pattern matches no action, because a misspelled Deny would deny nothing."""
-    for pattern in patterns:
+    for pattern in dict.fromkeys(patterns):
         if not any(matches_action(action, [pattern]) for action in ACTIONS):
             [nearest] = difflib.get_close_matches(pattern, ACTIONS, n=1, cutoff=0)
             raise error(f"{pattern} matches no action; did you mean {nearest}?")

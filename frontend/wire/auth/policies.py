@@ -15,14 +15,20 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
-from fnmatch import fnmatchcase
 from functools import lru_cache
 from pathlib import Path
 from typing import Literal, NamedTuple
 
 import msgspec
 
-from frontend.wire.auth.access_keys import ACTION_PATTERN, AccessKey, account_of, matches_action, require_known_actions
+from frontend.wire.auth.access_keys import (
+    ACTION_PATTERN,
+    AccessKey,
+    account_of,
+    matches,
+    matches_action,
+    require_known_actions,
+)
 from frontend.wire.auth.hba import parse_address
 from journal.errors import BorealError
 
@@ -143,7 +149,7 @@ class Statement(NamedTuple):
         return (
             not self.principals.isdisjoint(("*", context["aws:principalaccount"], context["aws:principalarn"]))
             and matches_action(action, self.actions)
-            and any(fnmatchcase(arn, pattern) for arn in arns for pattern in self.resources)
+            and any(matches(arn, pattern) for arn in arns for pattern in self.resources)
             and all(condition.holds(context) for condition in self.conditions)
         )
 

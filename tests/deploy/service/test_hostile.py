@@ -28,7 +28,8 @@ from deploy.service.operations import Caller, Operations
 from deploy.service.server import _certificates
 from deploy.service.settings import ServiceSettings
 from frontend.offload.channel import PICKLE, Channel
-from frontend.wire.auth.access_keys import AccessKey
+from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+from frontend.wire.auth.sigv4 import sign_request
 from frontend.wire.tls import load_server_tls
 
 NAME = "a" * 26
@@ -217,3 +218,32 @@ def test_unauthenticated_requests_cause_no_large_work(
 
     answer = asyncio.run(attack())
     assert (answer, caplog.text) == (b"HTTP/1.1 403 Forbidden\r\n", "")
+
+
+def test_calls_that_arrive_together_take_turns_with_other_work(tmp_path: Path) -> None:
+    """A large policy takes tens of milliseconds to parse, so a few hundred in one iteration would stop the router."""
+    settings, iterations = ServiceSettings(data_directory=str(tmp_path)), list[int]()
+    key, iteration = AccessKeys(settings.access_keys_file).create("tenant"), 0
+
+    async def call(*_: object) -> dict[str, Any]:
+        iterations.append(iteration)
+        return {}
+
+    async def attack() -> None:
+        nonlocal iteration
+        listening = socket.create_server(("127.0.0.1", 0))
+        headers = sign_request(key.id, key.secret, settings.region, "POST", "http://x/cluster", b"{}")
+        head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        async with serve_api(settings, Mock(regions=[], call=call), Mock(), [listening], Mock()):
+            with contextlib.ExitStack() as stack:
+                clients = [stack.enter_context(socket.create_connection(listening.getsockname())) for _ in range(10)]
+                for part in (f"POST /cluster HTTP/1.1\r\nContent-Length: 2\r\n{head}\r\n{{", "}"):
+                    await asyncio.sleep(0.1)
+                    for client in clients:
+                        client.sendall(part.encode())
+                while len(iterations) < len(clients):
+                    iteration += 1
+                    await asyncio.sleep(0)
+
+    asyncio.run(attack())
+    assert len(set(iterations)) == len(iterations)

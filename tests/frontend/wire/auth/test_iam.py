@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import json
 import time
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -173,3 +175,22 @@ def test_what_is_not_evaluated_is_refused_by_name(refused: object, named: str) -
 def test_malformed_policies(text: str) -> None:
     with pytest.raises(InvalidPolicy):
         parse_policy(text)
+
+
+@settings(max_examples=examples(1500), deadline=None)
+@given(st.text("ab", max_size=6), st.text("abc*?", max_size=6))
+def test_wildcards_match_like_those_of_a_shell(text: str, pattern: str) -> None:
+    assert access_keys.matches(text, pattern) == fnmatchcase(text, pattern)
+
+
+def test_the_patterns_of_a_policy_are_not_kept() -> None:
+    """The service evaluates the policies of all tenants. A compiled pattern of this size took a megabyte."""
+    key = AccessKey("id", "secret", f"arn:aws:iam::{'0' * 12}:user/a", (), 0)
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "arn:" + "*a" * 10_000}
+    policy = parse_policy(json.dumps({"Statement": statement}))
+    tracemalloc.start()
+    try:
+        assert not is_allowed(key, "dsql:GetCluster", f"arn:aws:dsql:us-east-1:{'0' * 12}:cluster/a", None, policy)
+        assert tracemalloc.get_traced_memory()[1] < 200_000
+    finally:
+        tracemalloc.stop()
