@@ -13,7 +13,10 @@ IPv6 clients choose the last 64 bits of their address themselves, so those bits 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Protocol
 
 GRACE_SECONDS = 5.0
@@ -25,6 +28,11 @@ class PendingConnection(Protocol):
 
     def abort(self) -> None:
         """Close the connection immediately, because it was evicted or timed out."""
+
+
+@dataclass(eq=False)
+class _Wait:
+    abort: Callable[[], None]
 
 
 class PendingConnections:
@@ -80,6 +88,15 @@ class PendingConnections:
             del last_active[connection]
             if not last_active:
                 del self._last_active[network]
+
+    @contextlib.contextmanager
+    def counting(self, address: str, abort: Callable[[], None]) -> Iterator[None]:
+        """Give a wait on behalf of a client a slot during the block. An eviction calls `abort`."""
+        self.enter(wait := _Wait(abort), address)
+        try:
+            yield
+        finally:
+            self.leave(wait)
 
     def displace(self) -> None:
         """Evict the longest-idle connection of the address that has the most pending connections."""

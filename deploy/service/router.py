@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import socket
 import struct
 from collections.abc import Sequence
@@ -163,7 +164,8 @@ class Router:
         self._supervisor = supervisor
         self._count_max = min(COUNT_MAX, descriptor_limit() // 4)
         self._pending = PendingConnections(self._count_max, ADDRESS_COUNT_MAX, SECONDS_MAX)
-        self._waiting_count = self._relayed_count = 0
+        self._waiting = PendingConnections(self._count_max, self._count_max, math.inf)
+        self._relayed_count = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self, sockets: Sequence[socket.socket]) -> None:
@@ -269,14 +271,14 @@ class Router:
         identifier = name.partition(".")[0]
         if self._supervisor.offer(identifier, accepted, client):
             return
-        if self._waiting_count >= self._count_max:
-            message = "unable to accept connection, too many clients are waiting for their clusters"
-            raise SqlError("53300", message, hint="Try again later.")
-        self._waiting_count += 1
         try:
-            await self._supervisor.hand_over(identifier, accepted, client)
-        finally:
-            self._waiting_count -= 1
+            # Refusing the newcomer would let the clients of one stalled cluster keep all other clusters asleep.
+            async with asyncio.timeout(None) as eviction:
+                with self._waiting.counting(client.address, lambda: eviction.reschedule(0)):
+                    await self._supervisor.hand_over(identifier, accepted, client)
+        except TimeoutError:
+            message = "unable to accept connection, too many clients are waiting for their clusters"
+            raise SqlError("53300", message, hint="Try again later.") from None
 
     async def _finish(self, connection: ClientConnection, packet: bytes, refusal: SqlError) -> None:
         """Answer the last packet of a client that is not handed over: pass on a CancelRequest, and refuse any other."""

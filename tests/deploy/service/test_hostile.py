@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import errno
 import gzip
+import select
 import socket
 import ssl
 import time
@@ -157,7 +158,9 @@ def test_input_after_the_end_of_tls_is_limited(tmp_path: Path) -> None:
     asyncio.run(attack_router(tmp_path, attack))
 
 
-def test_clients_that_wait_for_a_busy_cluster_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_that_wait_for_a_busy_cluster_displace_only_each_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(router, "COUNT_MAX", 50)
 
     def attack(address: tuple[str, int]) -> None:
@@ -165,13 +168,16 @@ def test_clients_that_wait_for_a_busy_cluster_are_limited(tmp_path: Path, monkey
         with contextlib.suppress(ssl.SSLWantReadError):
             client_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=NAME).do_handshake()
         hello = outgoing.read()
-        with contextlib.ExitStack() as clients:
+        with contextlib.ExitStack() as stack:
+            clients = []
             for _ in range(80):
-                clients.enter_context(socket.create_connection(address)).sendall(hello)
-            plain = socket.create_connection(address, timeout=30)
-            with client_context().wrap_socket(plain, server_hostname=NAME) as client:
-                client.sendall(b"\0\0\0\x09\0\3\0\0\0")
-                assert b"too many clients are waiting" in client.recv(1000)
+                clients.append(stack.enter_context(socket.create_connection(address)))
+                clients[-1].sendall(hello)
+            select.select(clients, [], [])  # one has been refused, so all places are taken
+            plain = socket.create_connection(address, source_address=("127.0.0.2", 0))
+            with client_context().wrap_socket(plain, server_hostname="unknown") as other:
+                other.sendall(b"\0\0\0\x09\0\3\0\0\0")
+                assert b"does not exist" in other.recv(1000)
 
     asyncio.run(attack_router(tmp_path, attack))
 
