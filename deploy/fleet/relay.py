@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import random
 import socket
 import ssl
@@ -28,11 +29,14 @@ from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor, not_active
 from frontend.errors import SqlError
 from journal.frames import read_frame, write_frame
+from journal.pending_connections import PendingConnections
 from journal.remote.channel import Kind
 from journal.runtime.host import SystemNetwork
 
 CONNECTING_MAX = 32
 CONNECT_SECONDS_MAX = 5.0
+STALLED_MAX = 512
+"""Limit on the connections whose receiver is not reading. Each holds a megabyte, even after its node has closed it."""
 WEIGHT_MIN = 0.25
 """A node gets new clients in proportion to this plus its idle share. Loads lag, so the idlest must not get all."""
 _CHUNK_BYTES = 256 << 10
@@ -63,6 +67,8 @@ class Relay:
         self._tls = tls
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
         self._count_max = descriptor_limit() // 8
+        stalled_max = min(STALLED_MAX, self._count_max // 2)
+        self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
         self._hosts: dict[asyncio.StreamWriter, str] = {}  # the other host of each relayed connection
         links.endpoint.serve(_CANCEL, lambda _, key, __: supervisor.cancel(*key))
         links.on_change.append(self._drop_orphans)
@@ -115,7 +121,7 @@ class Relay:
                     await self._supervisor.hand_over(identifier, there, message)
                     there.close()
                     write_frame(writer, b"")
-                    await _copy(here, reader, writer)
+                    await _copy(here, reader, writer, self._stalled, message.address)
             except SqlError as error:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
@@ -169,7 +175,8 @@ class Relay:
                 return False
             own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             opened = closing.pop_all()
-        self._tasks.spawn(_copy(own, reader, writer)).add_done_callback(lambda _: opened.close())
+        copying = self._tasks.spawn(_copy(own, reader, writer, self._stalled, message.address))
+        copying.add_done_callback(lambda _: opened.close())
         return True
 
     @contextlib.contextmanager
@@ -190,22 +197,36 @@ class Relay:
                 writer.transport.abort()
 
 
-async def _copy(local: socket.socket, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy in both directions until one side has closed and all that it sent has been passed on."""
+async def _copy(
+    local: socket.socket,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    stalled: PendingConnections,
+    address: str,
+) -> None:
+    """Copy in both directions until one side has closed and all that it sent has been passed on.
+
+    Each write has a slot in `stalled` under the client's address, and an eviction ends the copying.
+    """
     loop = asyncio.get_running_loop()
     local.setblocking(False)
+
+    def evict() -> None:
+        writer.transport.abort()
+        pumps[0].cancel()
 
     async def outward() -> None:
         while data := await loop.sock_recv(local, _CHUNK_BYTES):
             if not writer.is_closing():
                 writer.write(data)
-                with contextlib.suppress(OSError):  # the last error of the side that has closed may still be unread
+                # The last error of the side that has closed may still be unread.
+                with contextlib.suppress(OSError), stalled.counting(address, evict):
                     await writer.drain()
             await asyncio.sleep(0)  # neither call yields while its socket is ready
 
     async def inward() -> None:
         while data := await reader.read(_CHUNK_BYTES):
-            with contextlib.suppress(OSError):  # likewise
+            with contextlib.suppress(OSError), stalled.counting(address, evict):  # likewise
                 await loop.sock_sendall(local, data)
 
     pumps = [asyncio.create_task(outward()), asyncio.create_task(inward())]
