@@ -100,6 +100,11 @@ class NodeHttpServer:
         return self._server.connection_count
 
     @property
+    def repeated_login_count(self) -> int:
+        """Return the number of logins on connections that had logged in before."""
+        return self._server.repeated_login_count
+
+    @property
     def readers(self) -> list[LoggedIn]:
         """Return the clients that are reading the change stream."""
         return self._streams.readers if self._streams is not None else []

@@ -70,7 +70,7 @@ POLL_SECONDS = (0.01, 0.25)
 LINGER_SECONDS = 10.0
 """A cluster that nothing logs in to sleeps after this time, and one whose work is due within it stays awake."""
 LOGIN_SECONDS = 4.0
-"""How long after the start or the last login new clients wait for a slot instead of evicting another one."""
+"""How long after the start, or after a new connection has logged in, clients wait for a slot instead of evicting."""
 LOCK_SECONDS_MAX = 5.0
 """How long to wait for a killed predecessor to release the data directory."""
 PAUSED_SECONDS_MAX = 30.0
@@ -145,7 +145,7 @@ class _ClusterProcess:
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
-        self._admitted_count = self._own_bytes = 0
+        self._admitted_count = self._first_login_count = self._own_bytes = 0
         self._login_at = time.monotonic()
         self._leader_name: str | None = None
         self._asked: Sleep | None = None
@@ -303,8 +303,11 @@ class _ClusterProcess:
     def _sleep_at(self) -> float | None:
         admitted_count, now = self._node.login_count, time.monotonic()
         has_readers = self._node.http is not None and self._node.http.has_sessions
-        if has_logins := admitted_count != self._admitted_count:
-            self._admitted_count, self._login_at = admitted_count, now
+        has_logins, self._admitted_count = admitted_count != self._admitted_count, admitted_count
+        # Further requests on an HTTP connection free no slot, so they must not prolong the wait for one.
+        first_count = admitted_count - (self._node.http.repeated_login_count if self._node.http is not None else 0)
+        if first_count != self._first_login_count:
+            self._first_login_count, self._login_at = first_count, now
         if self._sessions.were_active() or has_logins or has_readers:
             self._take_demand()
             self._active_at, self._idle_until = now, now + self._idle_seconds

@@ -213,6 +213,11 @@ class HttpServer:
         """Return the number of open connections. Those that have not authenticated may count twice."""
         return 0 if self._connections is None else len(self._connections.present) + len(self._connections.pending)
 
+    @property
+    def repeated_login_count(self) -> int:
+        """Return `HttpConnections.repeated_login_count`."""
+        return 0 if self._connections is None else self._connections.repeated_login_count
+
     async def stop(self) -> None:
         """Close the listener and its connections."""
         for each in self._listeners:

@@ -26,6 +26,7 @@ from frontend.access.audit import note
 from frontend.access.memberships import LoggedIn, has_privileges_of
 from frontend.errors import SqlError
 from frontend.http.browsers import BROWSERS
+from frontend.http.connections import CONNECTIONS
 from frontend.http.errors import HttpError
 from frontend.http.tls import CLIENT_CERTIFICATE
 from frontend.session.state.identity import require_login
@@ -88,6 +89,7 @@ class Login:
             raise _refused(request, error) from error
         self.count += 1
         if self._is_tenant:
+            request.app[CONNECTIONS].note_login(request)
             note("login", role=startup.user, database=database, address=_address(request), principal=startup.principal)
         return who, startup
 

@@ -64,6 +64,7 @@ class HttpConnections:
     Attributes:
         tls: Configuration for connections that start with a TLS handshake, or None if TLS is disabled. Plain HTTP is
             always served.
+        repeated_login_count: The number of logins on connections that had logged in before.
     """
 
     def __init__(self, tls: ServerTls | None, count_max: int) -> None:
@@ -73,6 +74,7 @@ class HttpConnections:
         self.handshakes = Handshakes()
         self.pacer = InputPacer()
         self.present: dict[asyncio.Protocol, HttpConnection] = {}
+        self.repeated_login_count = 0
 
     def install(self, application: web.Application) -> None:
         """Track the requests of `application`, whose connections must come from `admit`."""
@@ -98,6 +100,12 @@ class HttpConnections:
         else:
             connection.mark_authenticated(on_lost)
             connection.handler_bytes = handler_bytes
+
+    def note_login(self, request: web.Request) -> None:
+        """Record that a request has logged in."""
+        if (connection := self.present.get(request.protocol)) is not None:
+            self.repeated_login_count += connection.has_logged_in
+            connection.has_logged_in = True
 
     def release_input(self, request: web.Request, size_bytes: int) -> None:
         """Stop counting input as held before its request ends, because the handler has passed it on."""
@@ -141,6 +149,7 @@ class HttpConnection(asyncio.Protocol):
     ) -> None:
         self._handed_over = handed_over
         self.has_result = False  # the last request has authenticated and succeeded
+        self.has_logged_in = False
         self._connections = connections
         self._handler = handler
         self._channel: TlsChannel | None = None

@@ -22,6 +22,7 @@ from typing import Any, cast
 from aiohttp import web
 
 from frontend.http.browsers import BROWSERS, is_from_loopback
+from frontend.http.connections import CONNECTIONS
 from frontend.http.tls import TLS_CHANNEL
 from frontend.wire.auth.hba import AccessRule
 from frontend.wire.codec import messages
@@ -47,6 +48,7 @@ class Tunnel(asyncio.Transport):
         super().__init__()
         assert request.transport is not None
         self._below = request.transport
+        self._request = request
         self._on_login = on_login
         self._output: list[bytes] = []
         self._output_bytes = 0
@@ -112,6 +114,7 @@ class Tunnel(asyncio.Transport):
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         """Hand the tunnel over to the connection of the authenticated client."""
         self.protocol = cast(asyncio.Protocol, protocol)
+        self._request.app[CONNECTIONS].note_login(self._request)
         self._on_login()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:

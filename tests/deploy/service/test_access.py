@@ -17,7 +17,8 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -28,6 +29,7 @@ from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.service import ZONE, Service, wait_until
 from tests.deploy.service.aws import refused
 from tests.deploy.service.test_runtime import wait_until_asleep
+from tests.soak import soak
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.long]
 
@@ -171,6 +173,39 @@ def test_metrics_and_logins_reach_the_service(service: Service, cluster: str) ->
         (PUBLIC, "AccessDenied", None),
         *[(PRIVATE, None, {"arn": own.principal})] * 2,
     ]
+
+
+@soak
+def test_silent_connections_do_not_block_a_cluster_that_is_busy_over_http(tmp_path: Path) -> None:
+    (config := tmp_path / "service.toml").write_text("cluster_settings = {authentication_seconds = 300}")
+    service = Service(tmp_path, wake_seconds_max=300)
+    service.flags = ("--config", str(config))
+    with service, ThreadPoolExecutor(1) as threads, ExitStack() as stack:
+        cluster, outgoing = service.create(), ssl.MemoryBIO()
+        context, host = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"]), f"{cluster}.{ZONE}"
+        busy = stack.enter_context(closing(http.client.HTTPConnection(host)))
+        busy.sock = context.wrap_socket(socket.create_connection((PUBLIC, service.pg_port)), server_hostname=host)
+        with suppress(ssl.SSLWantReadError):
+            context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=host).do_handshake()
+        hello, deadline = outgoing.read(), time.monotonic() + 100
+
+        def log_in_again() -> None:
+            busy.request("GET", "/status", headers=basic("admin", service.login(cluster)["password"]))
+            with busy.getresponse() as response:
+                assert (response.status, bool(response.read())) == (200, True)
+
+        log_in_again()
+        for number in range(160):  # so few per address may stay silent
+            silent = socket.create_connection(
+                (PUBLIC, service.pg_port), source_address=(f"127.0.1.{number // 8 + 1}", 0)
+            )
+            stack.enter_context(silent).sendall(hello)
+        query = threads.submit(service.query, cluster, "SELECT 1")
+        while not query.done():
+            assert time.monotonic() < deadline
+            log_in_again()
+            time.sleep(0.1)
+        assert query.result() == [(1,)]
 
 
 def run_with_variables(service: Service, *command: str) -> str:
