@@ -260,7 +260,7 @@ def unfinished(directory: Path) -> Iterator[None]:
     _give_to_owner(directory)
     _fsync_tree(directory)  # all data must be durable before the marker is removed
     for parent in directory.resolve().parents:  # they may be new too
-        if parent.stat().st_dev == directory.stat().st_dev and os.access(parent, os.R_OK):
+        if os.access(parent, os.R_OK) and parent.stat().st_dev == directory.stat().st_dev:
             fsync_directory(parent)
     mark.unlink()
     fsync_directory(directory)

@@ -21,8 +21,7 @@ from deploy import logs
 from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, key_warning, recorded_address, write_record
 from deploy.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
-from deploy.cli.options import become_account, file_option, json_option, option, seconds_option
-from deploy.confinement import user_of_cluster
+from deploy.cli.options import become_account, file_option, json_option, lend_to_account, option, seconds_option
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -145,7 +144,7 @@ def take(
     from deploy.backup.listing import exact_time
     from deploy.keys.directory import unlock_for_command
 
-    reachable = _lend_to_account(address, Path(data_directory))
+    reachable = lend_to_account(address, Path(data_directory))
     become_account(data_directory)
     _refuse_local_cluster(Path(data_directory))
     logs.configure()
@@ -167,16 +166,6 @@ def take(
         logger.error("the newest events cannot be restored until a base snapshot has been taken")
     if follow:
         _follow(taker, seconds, record)
-
-
-def _lend_to_account(address: str, data: Path) -> str:
-    """Return an address of the target that works as the user of an isolated cluster, who gets a new directory."""
-    if "://" in address or os.geteuid() or (user_id := user_of_cluster(data.resolve().parent)) is None:
-        return address
-    if not os.path.lexists(address):
-        Path(address).mkdir(0o700, parents=True)
-        os.lchown(address, user_id, user_id)
-    return f"/proc/self/fd/{os.open(address, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)}"
 
 
 def _refuse_local_cluster(directory: Path) -> None:

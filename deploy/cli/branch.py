@@ -12,7 +12,7 @@ import click
 from deploy import config as configuration
 from deploy.admin.api import keep_awake
 from deploy.cli.discovery import NODE_DIRECTORY, admin_directory, data_option, program, running_directory
-from deploy.cli.options import directory_option, json_option
+from deploy.cli.options import become_account, directory_option, json_option, lend_to_account
 
 
 @click.command()
@@ -29,9 +29,12 @@ def branch(directory: Path, source: Path | None, kms_key: str | None, as_json: b
     from deploy.backup.branch import create_branch
     from deploy.backup.listing import exact_time
 
-    source = admin_directory(source or running_directory() or NODE_DIRECTORY)
-    config = configuration.load(None, {}, {"data_directory": str(directory), "kms_key": kms_key})
     os.umask(0o077)
+    source = source or running_directory() or NODE_DIRECTORY
+    reachable = lend_to_account(str(directory), source)
+    become_account(source)
+    source = admin_directory(source)
+    config = configuration.load(None, {}, {"data_directory": reachable, "kms_key": kms_key})
     with keep_awake(source):
         made = create_branch(source, config)
     if as_json:

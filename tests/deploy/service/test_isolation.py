@@ -1,24 +1,34 @@
 """The service distrusts what a cluster sends, and refuses settings that it cannot enforce.
 
-Method: play the cluster's end of a channel. `tests.hosts.test_isolation` has the tests that need users and systemd.
+Method: play the cluster's end of a channel or socket. `tests.hosts.test_isolation` has the tests that need systemd.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import os
 import socket
 import subprocess
+import sys
+import tempfile
+import threading
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from deploy.admin.api import SOCKET_NAME
 from deploy.config import ConfigError
 from deploy.service.channel import CLUSTER_CODEC, MESSAGE_BYTES_MAX, SERVICE_CODEC, Forked, Status, Stopped
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import Child
 from deploy.service.settings import ServiceSettings
 from frontend.offload.channel import PICKLE, Channel
+from tests.deploy.service.aws import Service
+from tests.soak import soak
+
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 FORGED = {
     "pickle": PICKLE.encode(Status(None, 0)),
@@ -52,3 +62,40 @@ def test_what_cannot_be_enforced_is_refused(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     with pytest.raises(ConfigError, match=r"lacks CAP_|other users cannot enter"):
         ClusterStore(ServiceSettings(data_directory=str(tmp_path / "service"), isolate_accounts=True))
+
+
+@soak
+@as_root
+def test_a_branch_by_root_reads_only_what_the_account_may_read(tmp_path: Path) -> None:
+    def run_branch(name: str) -> int:
+        command = [sys.executable, "-m", "deploy.cli", "branch", str(tmp_path / name), "--from", str(data)]
+        return subprocess.run(command, check=False).returncode
+
+    def answer(listening: socket.socket, body: bytes) -> None:
+        with listening.accept()[0] as client:
+            client.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+            while client.recv(1000):
+                pass
+
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        with Service(Path(directory), isolate_accounts=True) as service, socket.socket(socket.AF_UNIX) as forged:
+            cluster = service.client().create_cluster()
+            with service.connect(cluster) as connection:
+                connection.execute("CREATE TABLE t AS SELECT 1")
+            data = service.directory / "clusters" / cluster["identifier"] / "data"
+            honest_status = run_branch("honest")
+            point = {"position": 1, "commit_ts": 1, "hash": bytes(32), "lsn": 1, "timelines": [], "writes": []}
+            point["path"] = str(service.directory / "tls")
+            (data / SOCKET_NAME).unlink()
+            forged.bind(str(data / SOCKET_NAME))
+            (data / SOCKET_NAME).chmod(0o666)
+            os.seteuid(data.stat().st_uid)
+            try:
+                forged.listen()
+            finally:
+                os.seteuid(0)
+            threading.Thread(target=answer, args=(forged, msgspec.json.encode(point)), daemon=True).start()
+            run_branch("forged")
+    assert [(each, each.stat().st_uid) for each in tmp_path.rglob("ca.key")] == []
+    assert honest_status == 0
