@@ -165,7 +165,9 @@ class _Call:
     def _file(self) -> Path:
         """Return a path of the attached file. It must be the caller's own, because O_PATH opens any file."""
         [status] = map(os.fstat, self._files)
-        if not stat.S_ISREG(status.st_mode) or status.st_uid != self._broker.isolation.user_id(self._cluster.owner):
+        # File systems without blocks belong to the kernel. Writing a caller's /proc/PID/uid_map would make it root.
+        is_regular = stat.S_ISREG(status.st_mode) and os.fstatvfs(self._files[0]).f_blocks > 0
+        if not is_regular or status.st_uid != self._broker.isolation.user_id(self._cluster.owner):
             raise PermissionError("the file is not a regular file of this user")
         return Path(f"/proc/self/fd/{self._files[0]}")
 

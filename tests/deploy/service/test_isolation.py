@@ -14,12 +14,14 @@ import sys
 import tempfile
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from deploy.admin.api import SOCKET_NAME
 from deploy.config import ConfigError
+from deploy.service import broker
 from deploy.service.channel import CLUSTER_CODEC, MESSAGE_BYTES_MAX, SERVICE_CODEC, Forked, Status, Stopped
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import Child
@@ -62,6 +64,15 @@ def test_what_cannot_be_enforced_is_refused(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     with pytest.raises(ConfigError, match=r"lacks CAP_|other users cannot enter"):
         ClusterStore(ServiceSettings(data_directory=str(tmp_path / "service"), isolate_accounts=True))
+
+
+def test_the_broker_does_not_open_a_file_of_the_kernel(tmp_path: Path) -> None:
+    """A process owns its uid_map, and becomes root if the service writes that for it."""
+    service = Mock(**{"isolation.user_id.return_value": os.geteuid()})
+    with (tmp_path / "object").open("wb") as plain, Path("/proc/self/uid_map").open("rb") as special:
+        broker._Call(service, Mock(), [plain.fileno()], Mock()).get_object("token", "name")
+        with pytest.raises(PermissionError, match="not a regular file"):
+            broker._Call(service, Mock(), [special.fileno()], Mock()).get_object("token", "name")
 
 
 @soak
