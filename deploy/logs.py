@@ -83,6 +83,8 @@ def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = F
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JournalFormatter(formatter) if is_journal else formatter)
     logging.basicConfig(level=level.upper(), handlers=[handler])
+    # Its debug records have whole requests and responses, with temporary credentials and plaintext data keys.
+    logging.getLogger("botocore").setLevel(max(logging.INFO, logging.getLogger().level))
     audit = logging.getLogger("boreal.audit")
     audit.disabled = not audits
     audit.setLevel(logging.INFO)  # independent of the general log level

@@ -106,6 +106,14 @@ def test_a_stream_from_creation_to_deletion(service: Service, aws: Aws) -> None:
         assert not connection.execute(SLOTS).fetchall()
 
 
+@soak
+def test_the_debug_log_has_no_credentials(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    with Service(tmp_path, log_level="debug", **ALLOWED) as service:
+        Target(service.client().create_cluster()).attach(service.client())
+    log = capfd.readouterr().err
+    assert ("DEBUG" in log, "SecretAccessKey" in log) == (True, False)
+
+
 def test_permissions_and_limits(service: Service) -> None:
     dsql, foreign = service.client(), service.client(service.new_key(account="7" * 12))
     cluster = dsql.create_cluster(deletionProtectionEnabled=False, policy=policy("Allow", "*", "dsql:*"))
