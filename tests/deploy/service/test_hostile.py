@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import errno
 import gzip
+import select
 import socket
 import ssl
 import time
@@ -28,7 +29,8 @@ from deploy.service.operations import Caller, Operations
 from deploy.service.server import _certificates
 from deploy.service.settings import ServiceSettings
 from frontend.offload.channel import PICKLE, Channel
-from frontend.wire.auth.access_keys import AccessKey
+from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+from frontend.wire.auth.sigv4 import sign_request
 from frontend.wire.tls import load_server_tls
 
 NAME = "a" * 26
@@ -52,6 +54,26 @@ def test_a_copy_is_no_way_around_a_policy(tmp_path: Path) -> None:
     with pytest.raises(model.ApiError, match="not authorized to perform: dsql:DeleteClusterPolicy"):
         asyncio.run(copy_under('["dsql:DbConnect*", "dsql:*ClusterPolicy"]'))
     assert asyncio.run(copy_under('"dsql:DbConnect*"'))["status"] == "CREATING"
+
+
+def test_a_copy_that_waits_for_its_peers_is_no_way_around_a_later_policy(tmp_path: Path) -> None:
+    async def peer_under(denied: str) -> None:
+        settings = ServiceSettings(data_directory=str(tmp_path), fleet_host="127.0.0.1")
+        store = ClusterStore(settings)
+        await store.save(CLUSTER)
+        operations, wanted = Operations(settings, store, None), model.MultiRegionProperties("us-west-2")
+        source = model.ClusterSource(model.PointInTimeSource(NAME))
+        branch = await operations.call(model.CreateCluster(wanted, source=source), ADMIN)
+        peer = await operations.call(model.CreateCluster(wanted), ADMIN)
+        policy = f'{{"Statement": {{"Effect": "Deny", "Principal": "*", "Action": "{denied}", "Resource": "*"}}}}'
+        await store.save(replace(CLUSTER, policy=policy))
+        for one, other in ((branch, peer), (peer, branch)):
+            request = model.UpdateCluster(one["identifier"], replace(wanted, clusters=(other["arn"],)))
+            with pytest.raises(model.ApiError, match=f"not authorized to perform: {denied}"):
+                await operations.call(request, ADMIN)
+
+    for action in ("dsql:CreateClusterFromSource", "dsql:DeleteClusterPolicy"):
+        asyncio.run(peer_under(action))
 
 
 def test_a_source_is_not_deleted_while_its_copy_is_being_recorded(tmp_path: Path) -> None:
@@ -136,7 +158,9 @@ def test_input_after_the_end_of_tls_is_limited(tmp_path: Path) -> None:
     asyncio.run(attack_router(tmp_path, attack))
 
 
-def test_clients_that_wait_for_a_busy_cluster_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_that_wait_for_a_busy_cluster_displace_only_each_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(router, "COUNT_MAX", 50)
 
     def attack(address: tuple[str, int]) -> None:
@@ -144,13 +168,16 @@ def test_clients_that_wait_for_a_busy_cluster_are_limited(tmp_path: Path, monkey
         with contextlib.suppress(ssl.SSLWantReadError):
             client_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=NAME).do_handshake()
         hello = outgoing.read()
-        with contextlib.ExitStack() as clients:
+        with contextlib.ExitStack() as stack:
+            clients = []
             for _ in range(80):
-                clients.enter_context(socket.create_connection(address)).sendall(hello)
-            plain = socket.create_connection(address, timeout=30)
-            with client_context().wrap_socket(plain, server_hostname=NAME) as client:
-                client.sendall(b"\0\0\0\x09\0\3\0\0\0")
-                assert b"too many clients are waiting" in client.recv(1000)
+                clients.append(stack.enter_context(socket.create_connection(address)))
+                clients[-1].sendall(hello)
+            select.select(clients, [], [])  # one has been refused, so all places are taken
+            plain = socket.create_connection(address, source_address=("127.0.0.2", 0))
+            with client_context().wrap_socket(plain, server_hostname="unknown") as other:
+                other.sendall(b"\0\0\0\x09\0\3\0\0\0")
+                assert b"does not exist" in other.recv(1000)
 
     asyncio.run(attack_router(tmp_path, attack))
 
@@ -197,3 +224,32 @@ def test_unauthenticated_requests_cause_no_large_work(
 
     answer = asyncio.run(attack())
     assert (answer, caplog.text) == (b"HTTP/1.1 403 Forbidden\r\n", "")
+
+
+def test_calls_that_arrive_together_take_turns_with_other_work(tmp_path: Path) -> None:
+    """A large policy takes tens of milliseconds to parse, so a few hundred in one iteration would stop the router."""
+    settings, iterations = ServiceSettings(data_directory=str(tmp_path)), list[int]()
+    key, iteration = AccessKeys(settings.access_keys_file).create("tenant"), 0
+
+    async def call(*_: object) -> dict[str, Any]:
+        iterations.append(iteration)
+        return {}
+
+    async def attack() -> None:
+        nonlocal iteration
+        listening = socket.create_server(("127.0.0.1", 0))
+        headers = sign_request(key.id, key.secret, settings.region, "POST", "http://x/cluster", b"{}")
+        head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        async with serve_api(settings, Mock(regions=[], call=call), Mock(), [listening], Mock()):
+            with contextlib.ExitStack() as stack:
+                clients = [stack.enter_context(socket.create_connection(listening.getsockname())) for _ in range(10)]
+                for part in (f"POST /cluster HTTP/1.1\r\nContent-Length: 2\r\n{head}\r\n{{", "}"):
+                    await asyncio.sleep(0.1)
+                    for client in clients:
+                        client.sendall(part.encode())
+                while len(iterations) < len(clients):
+                    iteration += 1
+                    await asyncio.sleep(0)
+
+    asyncio.run(attack())
+    assert len(set(iterations)) == len(iterations)
