@@ -375,8 +375,8 @@ class LimitSettings(msgspec.Struct, frozen=True):
 
     Attributes:
         conflict_window_seconds: Maximum time between a SERIALIZABLE transaction's snapshot and its COMMIT, if other
-            transactions write in the meantime. All members must have the same value, or they disagree on which
-            transactions have committed.
+            transactions write in the meantime. Members with different values refuse each other. To change it, stop the
+            clients, let all members catch up, and stop them all cleanly first.
         transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
             large transaction is written to disk before it commits, on this node and in the journals of all members.
         transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.

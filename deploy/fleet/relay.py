@@ -83,7 +83,8 @@ class Relay:
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to the first node that takes it. The caller closes its socket. Raise SqlError if none does."""
         if (cluster := self._state.clusters.get(identifier)) is None:
-            if (record := self._store.get(identifier)) is None or record.placement or identifier in self._state.deleted:
+            record = self._store.get(identifier)  # a restored one has a region, and must be replicated first
+            if record is None or record.placement or record.region or identifier in self._state.deleted:
                 raise not_active(self._settings, None)
             await self._supervisor.hand_over(identifier, client, message)  # the fleet has yet to adopt it
             return

@@ -170,7 +170,7 @@ class Rollout(Remotes):
         if not self._key and file.exists():
             yield f"no listed host is in the fleet; add one that is, or delete {file} to create a new, EMPTY fleet"
         if self.facts[name].files[SOCKET_FILE]:
-            yield "this release starts no gateway on demand; move its clients, and run `systemctl disable boreal.socket`"
+            yield "gateways no longer start on demand; move its clients, and run `systemctl disable boreal.socket`"
         present = self._present(name)
         for setting in _FIXED_SETTINGS if key and present else ():
             if (old := present.get(setting, getattr(ServiceSettings(), setting))) != getattr(

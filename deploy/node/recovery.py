@@ -6,7 +6,6 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from deploy.backup.journal_reader import JournalReader
 from deploy.backup.listing import exact_time
 from deploy.config import Config, ConfigError
 from deploy.data.disk_space import DiskSpace
@@ -37,7 +36,8 @@ def recover_member(config: Config, confirm: Callable[[str], None]) -> None:
         raise PermissionError(f"run this command as the owner of {directory}, so that the node can open the new files")
     os.umask(0o077)
     unlock_for_command(directory)
-    JournalReader(directory)  # it refuses a directory without a journal
+    if not (directory / "journal").is_dir():
+        raise ConfigError(f"data_directory: {directory} holds no journal, so this member has not survived")
     with lock(directory):
         refuse_unfinished(directory)
         install_received_base(disk, directory, has_tables=node.has_all_tables)

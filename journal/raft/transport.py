@@ -98,6 +98,7 @@ class Hello(msgspec.Struct, array_like=True):
         has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
         record_format: The newest format of records that the sender can read (`RECORD_FORMAT`).
         node_id: The sender's number in transaction IDs and in the records of its sessions. None from earlier releases.
+        window_us: The sender's conflict window, on which verdicts depend. 0 from earlier releases.
     """
 
     version: int
@@ -114,6 +115,7 @@ class Hello(msgspec.Struct, array_like=True):
     has_gateway: bool = False
     record_format: int = 1
     node_id: int | None = None
+    window_us: int = 0
 
 
 class Welcome(msgspec.Struct, array_like=True):
@@ -203,12 +205,13 @@ async def dial(
     *,
     has_gateway: bool = False,
     node_id: int | None = None,
+    window_us: int = 0,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
-    hello.record_format, hello.node_id = RECORD_FORMAT, node_id
+    hello.record_format, hello.node_id, hello.window_us = RECORD_FORMAT, node_id, window_us
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -257,7 +260,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         on_feed, on_channel: Serve connections that request a feed or a channel.
         identity: Identity of this node's data directory.
         region: This node's region label.
-        has_gateway, node_id: Whether this node serves SQL, and its number.
+        has_gateway, node_id, window_us: As in `Hello`.
         own_membership: Returns this node's membership record according to its log, or None.
         has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
             directory for that member.
@@ -302,6 +305,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.region = ""
         self.has_gateway = False
         self.node_id: int | None = None
+        self.window_us = 0
         self._serving: set[asyncio.Task[None]] = set()
         self._writers: dict[str, asyncio.StreamWriter] = {}
         self._connections: dict[str, int] = {}
@@ -569,6 +573,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self.region,
                     has_gateway=self.has_gateway,
                     node_id=self.node_id,
+                    window_us=self.window_us,
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)
@@ -618,6 +623,11 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 if answer is not None:
                     refusal = answer.reason
                     write_frame(writer, _encode(answer))
+                elif hello.window_us not in (0, self.window_us):
+                    refusal = (
+                        f"{hello.name} has conflict_window_seconds {hello.window_us / 1e6:g}, this node "
+                        f"{self.window_us / 1e6:g}; members must agree, or they would commit different transactions"
+                    )
             if refusal:
                 if hello.purpose == CHANNEL:
                     write_frame(writer, _encode(Welcome(self._own.name, self.region, refusal)))

@@ -185,6 +185,7 @@ class Replica:
             client_tls=self._client_tls,
         )
         self.transport.region, self.transport.node_id = settings.region, settings.node
+        self.transport.window_us = settings.window_us
         self.transport.has_gateway = settings.has_gateway and not settings.witness
         self.consensus = Consensus(
             environment,

@@ -111,6 +111,7 @@ WRONG_VALUES = {
     "node_name": "not a name",
     "cluster": 7,
     "generation": 0,
+    "disposable": "perhaps",
     "members": [{"name": "a", "host": "127.0.0.1"}],
     "joining": "perhaps",
     "kms_key": 7,

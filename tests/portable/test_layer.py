@@ -22,6 +22,8 @@ from tests.portable.site.sitecustomize import LINUX_NAMES
 from tests.server import CHECKOUT
 
 LINUX_ONLY = (
+    "deploy/confinement.py",
+    "deploy/fleet/",
     "deploy/hosts/",
     "deploy/keys/",
     "deploy/service/",

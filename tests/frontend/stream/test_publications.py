@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 import struct
+import time
 import timeit
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -271,6 +272,7 @@ def test_filters_are_fast(catalog: Catalog) -> None:
     assert published is not None
     row = [1, None, 17, "x", 34, 1]
     names = {"row": row, "test": published.insert_filter, "by_hand": lambda row: row[2] >= 15 and row[3] is not None}
-    compiled = min(timeit.repeat("test(row)", globals=names, number=20_000, repeat=5))
-    written = min(timeit.repeat("by_hand(row)", globals=names, number=20_000, repeat=5))
+    # Alternating short runs in CPU time are equally affected by other processes.
+    timers = [timeit.Timer(f"{name}(row)", timer=time.thread_time, globals=names) for name in ("test", "by_hand")]
+    compiled, written = map(min, zip(*[[each.timeit(2000) for each in timers] for _ in range(50)], strict=True))
     assert compiled < 5 * written

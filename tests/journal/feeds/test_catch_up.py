@@ -98,7 +98,9 @@ def test_a_member_behind_the_compacted_log_catches_up_from_a_feed(loss: Loss) ->
         assert list(again.events.verify())[-1] == last.position
         view = cluster.views[number]
         assert view.position == last.position
-        assert read_mark(cluster.disks[number], "/j") is CatchUpMarker.NONE
+        # The feed may have delivered the last event too, before the catch-up has ended.
+        while read_mark(cluster.disks[number], "/j") is not CatchUpMarker.NONE:  # noqa: ASYNC110 - it has no event
+            await asyncio.sleep(0.01)
         # The member adjudicates like the others: an old snapshot conflicts with a newer event.
         while not again.consensus.has_committed_in_term:
             if await transfer_to(cluster, again):
@@ -713,5 +715,19 @@ def test_member_reports_its_configuration_as_newest_only_with_a_leader(monkeypat
             cut = alone.feeds.cut()
         assert cut.configuration.member("node-0") is not None
         assert not cut.is_newest
+
+    three(work)
+
+
+def test_a_member_with_another_conflict_window_gets_no_entries(caplog: pytest.LogCaptureFixture) -> None:
+    async def work(cluster: Cluster) -> None:
+        number = cluster.number_of((await cluster.followers())[0])
+        await cluster.crash(number, Loss.NOTHING)
+        position = (await cluster.commit(1)).position
+        other = await cluster.start(number, window_us=1_000_000)
+        while "has conflict_window_seconds 300, this node 1;" not in caplog.text:  # noqa: ASYNC110 - it has no event
+            await asyncio.sleep(0.01)
+        await cluster.commit(2)
+        assert other.frontier.position < position
 
     three(work)
