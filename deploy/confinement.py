@@ -128,3 +128,13 @@ def call(result: type[Result], operation: str, *arguments: object) -> Result:
     """Call the broker and return its result. Raise Refusal, or another OSError."""
     with calling(operation, *arguments) as encoded:
         return msgspec.json.decode(encoded, type=result)
+
+
+def lend_to_account(address: str, data: Path) -> str:
+    """Return an address of a target that works as the user of an isolated cluster, who gets a new directory."""
+    if "://" in address or os.geteuid() or (user_id := user_of_cluster(data.resolve().parent)) is None:
+        return address
+    if not os.path.lexists(address):
+        Path(address).mkdir(0o700, parents=True)
+        os.lchown(address, user_id, user_id)
+    return f"/proc/self/fd/{os.open(address, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)}"

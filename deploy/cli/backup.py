@@ -21,7 +21,8 @@ from deploy import logs
 from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, key_warning, recorded_address, write_record
 from deploy.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
-from deploy.cli.options import become_account, file_option, json_option, lend_to_account, option, seconds_option
+from deploy.cli.options import become_account, file_option, json_option, option, seconds_option
+from deploy.confinement import lend_to_account
 from journal.errors import BorealError
 
 if TYPE_CHECKING:

@@ -12,7 +12,8 @@ import click
 from deploy import config as configuration
 from deploy.admin.api import keep_awake
 from deploy.cli.discovery import NODE_DIRECTORY, admin_directory, data_option, program, running_directory
-from deploy.cli.options import become_account, directory_option, json_option, lend_to_account
+from deploy.cli.options import become_account, directory_option, json_option
+from deploy.confinement import lend_to_account
 
 
 @click.command()

@@ -34,16 +34,6 @@ def become_account(data: Path | str | None) -> Path | str | None:
     return data
 
 
-def lend_to_account(address: str, data: Path) -> str:
-    """Return an address of a target that works as the user of an isolated cluster, who gets a new directory."""
-    if "://" in address or os.geteuid() or (user_id := confinement.user_of_cluster(data.resolve().parent)) is None:
-        return address
-    if not os.path.lexists(address):
-        Path(address).mkdir(0o700, parents=True)
-        os.lchown(address, user_id, user_id)
-    return f"/proc/self/fd/{os.open(address, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)}"
-
-
 directory_option = partial(option, type=click.Path(path_type=Path), metavar="DIR")
 file_option = partial(option, type=click.Path(path_type=Path), metavar="FILE")
 seconds_option = partial(option, metavar="SECONDS")

@@ -22,6 +22,7 @@ from tests.portable.site.sitecustomize import LINUX_NAMES
 from tests.server import CHECKOUT
 
 LINUX_ONLY = (
+    "deploy/cli/background.py",
     "deploy/confinement.py",
     "deploy/fleet/",
     "deploy/hosts/",
