@@ -71,6 +71,7 @@ class FleetHost:
         self._started_at = time.monotonic()
         self._settings = settings
         self._store = store
+        self._supervisor = supervisor
         self._maintenance = maintenance
         maintenance.is_in_charge = self._is_steward
         key = settings.read_fleet_key()
@@ -165,7 +166,7 @@ class FleetHost:
         return changes
 
     async def _publish(self) -> None:
-        self._links.announce(failing=self._nodes.failing(self._maintenance.damaged))
+        self._links.announce(failing=self._nodes.failing(self._maintenance.damaged), locked=self._nodes.locked())
         self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
         if self._state.version:
             await self._control.change(self._changes)
@@ -192,13 +193,17 @@ class FleetHost:
         return node is not None and node.identifier == record.identifier
 
     async def _warnings(self, _: bool) -> list[str]:
-        return self._maintenance.warnings
+        locked = sorted(self._nodes.locked())
+        keys = [f"the KMS key of {len(locked)} cluster(s) is inaccessible, such as {locked[0]}"] if locked else []
+        return self._maintenance.warnings + keys
 
     async def _is_ready(self, _: bool) -> bool:
         """Check whether all nodes on this host that should run have a quorum and have caught up."""
         for identifier, since in self._nodes.held.items():
             if since > max(self._started_at + WAKING_SECONDS, time.monotonic() - WAKING_SECONDS):
                 continue  # on a busy host, some cluster is always waking
+            if identifier in self._supervisor.locked:
+                continue
             try:
                 picture = await asyncio.to_thread(fetch_node_state, self._store.directory(identifier) / DATA_NAME)
                 is_ready = msgspec.json.decode(picture)["status"]["ready"]
@@ -232,15 +237,17 @@ class FleetHost:
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
         hosts = await asyncio.gather(*map(self._host_status, ordered))
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
+        # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
+        locked = {key for presence in links.present.values() for key in presence.locked}
         for name, presence in links.present.items():
-            if failing := sorted(presence.failing):
+            if failing := sorted(presence.failing - locked):
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
         degraded, moving, outdated = [], [], []
         releases = {host.release for host in ordered}
         for key, placement in state.placements.items():
-            if key != SYSTEM and not state.clusters[key].takes_clients:
+            if key != SYSTEM and (key in locked or not state.clusters[key].takes_clients):
                 continue
             if sum(node.state == "member" and links.can_run(node.host, placement) for node in placement.nodes) < len(
                 placement.slots

@@ -45,6 +45,7 @@ class Presence(msgspec.Struct, frozen=True):
         version, applied_version: That of its copy of the state, and that which its records and access keys reflect.
         demanded: The placements whose nodes must all run, because one on this host has demand.
         failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
+        locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
         hears: The hosts that it is connected to.
         free_bytes: Its free disk space, rounded down to a power of two so that it rarely changes.
     """
@@ -59,6 +60,7 @@ class Presence(msgspec.Struct, frozen=True):
     free_bytes: int = FREE_BYTES_MIN
     is_stopping: bool = False
     failing: frozenset[str] = frozenset()
+    locked: frozenset[str] = frozenset()
 
     @property
     def has_space(self) -> bool:

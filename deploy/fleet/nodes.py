@@ -113,6 +113,10 @@ class LocalNodes:
         members = [each for each in records if each.membership is not None and each.membership.is_member]
         return frozenset(self._unapplied.union(each.placement for each in members))
 
+    def locked(self) -> frozenset[str]:
+        """Return `Presence.locked`."""
+        return frozenset(record.placement for record in filter(None, map(self._store.get, self._supervisor.locked)))
+
     def add_unplaced(self, identifier: str) -> None:
         """Include a new local cluster in `contributions`."""
         self._identifiers.setdefault("", set()).add(identifier)

@@ -113,7 +113,7 @@ class Repair:
         earlier = {} if self.is_paused else self._silent_since
         self._silent_since = {name: earlier.get(name, now) for name in hosts.keys() - heard}
         self.lost = frozenset(name for name, since in self._silent_since.items() if now - since > self._lost_seconds)
-        failing = [(name, key) for name, each in present.items() for key in each.failing]
+        failing = [(name, key) for name, each in present.items() for key in each.failing - each.locked]
         self._failing_since = {each: now if self.is_paused else self._failing_since.get(each, now) for each in failing}
         self._broken = {each for each, since in self._failing_since.items() if now - since > self._lost_seconds}
 

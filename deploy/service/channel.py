@@ -176,6 +176,10 @@ class Stopping(msgspec.Struct, frozen=True):
     """The cluster takes no more clients."""
 
 
+class Locked(msgspec.Struct, frozen=True):
+    """The node cannot start, because its KMS key is inaccessible."""
+
+
 class Stopped(msgspec.Struct, frozen=True):
     """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None."""
 
@@ -184,7 +188,7 @@ class Stopped(msgspec.Struct, frozen=True):
 
 Message = (
     Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep
-    | Forked | Status | Activity | Stopping | Stopped
+    | Forked | Status | Activity | Stopping | Locked | Stopped
     | StreamOrders | Grant | StreamReport | GrantWanted
 )  # fmt: skip
 _FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}

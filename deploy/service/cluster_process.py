@@ -32,6 +32,7 @@ import uvloop
 
 from deploy.data_directory import lock, wait_until_free
 from deploy.keys.fscrypt import remove_key
+from deploy.keys.kms import KeyInaccessible
 from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
 from deploy.service.activity_reporter import ActivityReporter
@@ -39,6 +40,7 @@ from deploy.service.channel import (
     Cancel,
     Client,
     Demand,
+    Locked,
     PeerSocket,
     Reload,
     Sleep,
@@ -124,6 +126,8 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         wake_at = time.time()
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))
+        if isinstance(error, KeyInaccessible):
+            channel.offer(Locked())
         os._exit(1)
     channel.offer(Stopped(wake_at))
     os._exit(0)

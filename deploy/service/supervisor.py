@@ -33,6 +33,7 @@ from deploy.service.channel import (
     Cancel,
     Client,
     Demand,
+    Locked,
     NodeLoad,
     PeerSocket,
     Reload,
@@ -145,6 +146,7 @@ class Supervisor:
 
     Attributes:
         failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
+        locked: The identifiers of the nodes that have not started since their KMS key was inaccessible.
         demanded: The identifiers of the local nodes that have demand.
         on_demand: Called after `demanded` has changed.
         on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
@@ -168,6 +170,7 @@ class Supervisor:
         self._scheduled = asyncio.Event()
         self._is_closed = False
         self.failing: set[str] = set()
+        self.locked: set[str] = set()
         self._last_number = 0
         self._next_start_at = 0.0
         self._timer: asyncio.Handle | None = None
@@ -288,6 +291,7 @@ class Supervisor:
             await self._stop(self._clusters[identifier])
         self.activity.forget(identifier)
         self.failing.discard(identifier)
+        self.locked.discard(identifier)
         if self._stopped_at.get(identifier, math.inf) < math.inf:
             self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
 
@@ -365,7 +369,8 @@ class Supervisor:
             else:
                 times.append(start_at)
                 if cluster.failures > FAILURES_HIDDEN:
-                    cluster.answer(_cannot_connect("the cluster has failed", "The service's log has the reason."))
+                    cause = "Its KMS key is inaccessible. " if cluster.identifier in self.locked else ""
+                    cluster.answer(_cannot_connect("the cluster has failed", f"{cause}The service's log says more."))
         if wanted and now >= self._next_start_at and (first := self._next_to_start(wanted)) is not None:
             wanted.remove(first)
             self._start(first)
@@ -482,7 +487,10 @@ class Supervisor:
             if isinstance(message, Activity):
                 await self.activity.record(cluster.identifier, message)
                 continue
+            if isinstance(message, Locked):
+                self.locked.add(cluster.identifier)
             if isinstance(message, Status) and process.phase != "stopping":
+                self.locked.discard(cluster.identifier)
                 process.sleep_at, process.demand = message.sleep_at, message.demand
                 process.is_paused, process.load = message.is_paused, message.load
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)

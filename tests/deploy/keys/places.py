@@ -37,14 +37,14 @@ class Disk(NamedTuple):
 
 
 @contextmanager
-def mounted_disk(directory: Path, features: str = "encrypt") -> Iterator[Disk]:
+def mounted_disk(directory: Path, features: str = "encrypt", size: str = "256M") -> Iterator[Disk]:
     """Mount a new disk, in a mount namespace that this process enters for the purpose."""
     if not shutil.which("mkfs.ext4") or ctypes.CDLL(None).unshare(_CLONE_NEWNS):
         pytest.skip("this needs root and mkfs.ext4")
     disk = Disk(directory / "image", directory / "disk")
     disk.path.mkdir()
     subprocess.run(["mount", "--make-rslave", "/"], check=True)
-    subprocess.run(["mkfs.ext4", "-q", "-b", "4096", "-O", features, disk.image, "256M"], check=True)
+    subprocess.run(["mkfs.ext4", "-q", "-b", "4096", "-O", features, disk.image, size], check=True)
     subprocess.run(["mount", "-o", "loop", disk.image, disk.path], check=True)
     try:
         yield disk
