@@ -85,8 +85,8 @@ def mcp(
       boreal mcp postgresql://agent@db.example.com:5433/shop
       MCP_BEARER_TOKEN=... boreal mcp --http 8000 --allow-writes
 
-    DSN is a postgresql:// URL. Without it, the command finds the local node as `boreal sql` does, or with --iam uses
-    the variables in the node's dsql.env. A password comes from the URL or from PGPASSWORD.
+    DSN is a postgresql:// URL. Without it, the command finds the database as `boreal sql` does, or with --iam uses
+    PGHOST and the variables in dsql.env. A password comes from the URL or from PGPASSWORD.
 
     Without --allow-writes, the node itself keeps the agent from changing anything.
     """
@@ -159,6 +159,7 @@ def _tokens(file: Path | None) -> list[str]:
 
 def _finder(dsn: str | None, iam: bool) -> Callable[[], Target]:
     """Return a function that gives the target of the next connection. A local node can move, and tokens expire."""
+    from deploy.service.client import region_of
     from frontend.wire.auth.iam import action_for
     from frontend.wire.auth.sigv4 import create_token
 
@@ -169,13 +170,14 @@ def _finder(dsn: str | None, iam: bool) -> Callable[[], Target]:
         place = f"{variable('PGUSER', 'admin')}@{variable('PGHOST')}:{variable('PGPORT', '5432')}"
         dsn = f"postgresql://{place}/{variable('PGDATABASE', '')}?sslmode={variable('PGSSLMODE', 'verify-full')}"
     if dsn is None:
-        return discovery.local
+        return lambda: discovery.from_environment() or discovery.local()
     if not dsn.startswith(("postgresql://", "postgres://")):
         raise click.UsageError("write DSN as postgresql://ROLE@HOST:PORT/DATABASE")
     target = discovery.from_url(dsn)
     if not iam:
         return lambda: target
-    key, region = key_from_environment(), variable("AWS_REGION") or variable("AWS_DEFAULT_REGION") or "us-east-1"
+    key = key_from_environment()
+    region = region_of(target.host) or variable("AWS_REGION") or variable("AWS_DEFAULT_REGION") or "us-east-1"
     return lambda: dataclasses.replace(
         target,
         hostaddr=variable("PGHOSTADDR", "") if variable("PGHOST") == target.host else "",

@@ -48,6 +48,7 @@ def service(data: Path | None) -> None:
 
 
 _cluster = click.argument("identifier", metavar="CLUSTER")
+_region = option("--region", metavar="NAME", help="Region of a fleet, unless an endpoint or an ARN names it.")
 _user = option("-U", "--user", default="admin", metavar="ROLE", help="Role to connect as.")
 _database = option("-d", "--database", default="postgres", metavar="NAME", help="Database.")
 _protection = click.option(
@@ -74,6 +75,12 @@ def _lines(response: Response, prefix: str = "") -> Iterator[str]:
             yield f"{prefix}{name}: {value if isinstance(value, str) else json.dumps(value)}"
 
 
+def _find_client(data: Path | None, region: str | None, name: str) -> ServiceClient:
+    from deploy.service.client import ServiceClient, region_of
+
+    return ServiceClient.find(data).in_region(region or region_of(name))
+
+
 def _verb(
     show: Callable[[Response], Iterator[str] | list[str]] = _lines,
 ) -> Callable[[Callable[..., Response]], click.Command]:
@@ -82,13 +89,13 @@ def _verb(
     def decorate(function: Callable[..., Response]) -> click.Command:
         @service.command(function.__name__.replace("_", "-"))
         @_data
+        @_region
         @json_option
         @functools.wraps(function)
-        def command(data: Path | None, as_json: bool, **parameters: object) -> None:
-            from deploy.service.client import ServiceClient
-
+        def command(data: Path | None, region: str | None, as_json: bool, **parameters: object) -> None:
             with errors_as_json(as_json, {}):
-                response = function(ServiceClient.find(data), **parameters)
+                name = parameters.get("identifier") or parameters.get("source")
+                response = function(_find_client(data, region, str(name or "")), **parameters)
             for line in [json.dumps(response)] if as_json else show(response):
                 click.echo(line)
 
@@ -395,11 +402,18 @@ def env(client: ServiceClient, identifier: str, user: str, database: str) -> Res
 @_database
 @click.option("--plain", is_flag=True, help="Print only rows, with tab-separated values.")
 @_data
-def sql(identifier: str, commands: tuple[str, ...], user: str, database: str, plain: bool, data: Path | None) -> None:
+@_region
+def sql(
+    identifier: str,
+    commands: tuple[str, ...],
+    user: str,
+    database: str,
+    plain: bool,
+    data: Path | None,
+    region: str | None,
+) -> None:
     """Run SQL on a cluster, as `boreal sql` does on a node."""
-    from deploy.service.client import ServiceClient
-
-    client = ServiceClient.find(data)
+    client = _find_client(data, region, identifier)
     endpoint, addresses = client.endpoint(identifier), client.addresses
     token = client.token(endpoint, user)
     target = Target(

@@ -94,7 +94,7 @@ class FleetHost:
         self.calls: Calls = self._registry
         loads = Loads(links, tasks, supervisor)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
-        relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])
+        relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])
         self.destinations: Destinations = relay
         handlers = {LINK: links.endpoint.admit, RELAY: relay.serve}
         port = FleetPort(contexts[0], handlers, self._nodes.find, supervisor, tasks)
@@ -122,6 +122,7 @@ class FleetHost:
         while not await links.wait_until(is_current, seconds_max) and name not in state.hosts:
             reason = "its system cluster has not answered" if len(links.present) > 1 else links.problem
             logger.warning("waiting to join the fleet: %s", reason or "no seed has answered")
+        self._relay.caught_up.set()
 
         def is_complete() -> bool:
             member_count = sum(node.state == "member" for node in state.placements[SYSTEM].nodes)

@@ -63,8 +63,14 @@ def run_local_fleet(
     ]
     for child in children:
         child.start()
+    summary = f"A fleet of {len(hosts)} hosts runs in {', '.join(regions)}; `boreal fleet status` lists them."
     try:
-        run_service(first, announce, shows_secret=shows_secret, fleet_of=partial(FleetHost, host_count=len(hosts)))
+        run_service(
+            first,
+            lambda message: announce(f"{message}\n{summary}"),
+            shows_secret=shows_secret,
+            fleet_of=partial(FleetHost, host_count=len(hosts)),
+        )
     finally:
         for child in children:
             child.terminate()

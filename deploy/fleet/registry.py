@@ -122,9 +122,15 @@ class Registry:
         self._check_regions([slot.region for slot in slots])
         for each in group:
             if each.status != "PENDING_SETUP":
-                raise invalid(f"cluster {each.identifier} is {each.status}, but a peer must be PENDING_SETUP")
+                raise invalid(
+                    f"cluster {each.identifier} is {each.status}, but a peer must be PENDING_SETUP: create each peer "
+                    "with multiRegionProperties"
+                )
             if each.witness_region != cluster.witness_region:
-                raise invalid(f"cluster {each.identifier} has another witnessRegion: all peers must name the same one")
+                raise invalid(
+                    f"cluster {each.identifier} has another witnessRegion ({each.witness_region or 'none'}) than this "
+                    f"one ({cluster.witness_region or 'none'}): all peers must name the same one"
+                )
         names = {each.identifier for each in group}
         if len(slots) < MEMBERS or any({each.identifier, *each.peers} != names for each in group):
             return {}

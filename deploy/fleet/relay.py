@@ -44,7 +44,11 @@ _CANCEL = Kind[tuple[int, int], None]("cancel")
 
 
 class Relay:
-    """Implements `deploy.service.supervisor.Destinations` for all clusters of the fleet."""
+    """Implements `deploy.service.supervisor.Destinations` for all clusters of the fleet.
+
+    Attributes:
+        caught_up: Set once the host knows the revocations that it missed while stopped. Relayed clients wait for it.
+    """
 
     def __init__(
         self,
@@ -57,6 +61,7 @@ class Relay:
         loads: Loads,
         tls: ssl.SSLContext,
     ) -> None:
+        self.caught_up = asyncio.Event()
         self._settings = settings
         self._state = state
         self._links = links
@@ -119,6 +124,7 @@ class Relay:
             host, identifier, message = msgspec.msgpack.decode(frame, type=tuple[str, str, Client])
             try:
                 with self._counted(writer, host):
+                    await self.caught_up.wait()
                     await self._supervisor.hand_over(identifier, there, message)
                     there.close()
                     write_frame(writer, b"")

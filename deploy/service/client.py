@@ -8,7 +8,7 @@ import re
 import shlex
 import ssl
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
@@ -40,7 +40,7 @@ _HINTS_BY_PHRASE = {
 }
 _HINTS = {
     403: _KEY_HINT,
-    404: "`boreal service list-clusters` shows the clusters of your account.",
+    404: "`boreal service list-clusters` shows the clusters of your account. For another region, add --region.",
     409: "Look at the cluster with `boreal service get-cluster`, and try again.",
     500: "Check the log of `boreal serve`.",
 }
@@ -107,6 +107,13 @@ class ServiceClient:
         create = shlex.join(["boreal", "access-key", "create", "NAME", "--data", str(directory)])
         raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")
 
+    def in_region(self, region: str | None) -> ServiceClient:
+        """Return a client for another region of the same fleet, or this one if `region` is None."""
+        if region is None:
+            return self
+        zone = self.addresses.zone.replace(f"dsql.{self.addresses.region}.", f"dsql.{region}.", 1)
+        return replace(self, addresses=msgspec.structs.replace(self.addresses, region=region, zone=zone))
+
     def call(self, name: str, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
         method, template, _ = OPERATIONS[name]
@@ -169,6 +176,12 @@ def cluster_id(name: str) -> str:
     if found is None:
         raise ServiceError(f"{name!r} is not the ID, endpoint or ARN of a cluster", _HINTS[404])
     return found[1]
+
+
+def region_of(name: str) -> str | None:
+    """Return the region in an endpoint or an ARN, or None for any other name."""
+    found = re.match(r"arn:[^:]*:dsql:([a-z0-9-]+):|[^.]+\.dsql\.([a-z0-9-]+)\.", name)
+    return found and (found[1] or found[2])
 
 
 def _variable(*names: str) -> str:

@@ -544,7 +544,11 @@ def not_active(settings: ServiceSettings, record: Cluster | None) -> SqlError:
     if record is None:
         hint = f"The host name must be the endpoint of a cluster: {settings.endpoint('ID')}."
         return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
-    return SqlError("08004", f"unable to accept connection, the cluster's status is {record.status}")
+    return SqlError(
+        "08004",
+        f"unable to accept connection, the cluster's status is {record.status}",
+        hint="Call UpdateCluster until each peer names all others." if record.status == "PENDING_SETUP" else None,
+    )
 
 
 def _cannot_connect(reason: str, hint: str) -> SqlError:

@@ -155,8 +155,10 @@ class CatchUp:
                         raise NodeFatal(str(error)) from error
                     logger.warning("%s reports that %s", peer.name, error)
                 except (OSError, FeedRefused) as error:
-                    logger.warning("catching up from %s failed: %s", peer.name, error)
-                    lacking += bool(lacking or (isinstance(error, FeedRefused) and error.begins_later))
+                    needs_base = isinstance(error, FeedRefused) and error.begins_later
+                    level = logging.INFO if needs_base else logging.WARNING
+                    logger.log(level, "catching up from %s failed: %s", peer.name, error)
+                    lacking += bool(lacking or needs_base)
                     if lacking > 2 * len(sources):
                         # No peer had a usable base snapshot. One that was unreachable may still retain the events.
                         lacking = 0

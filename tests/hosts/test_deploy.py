@@ -266,7 +266,7 @@ def test_units(operator: Operator) -> None:
     for unit in units:
         instance = unit.replace("@", "@gateway")
         assert n1.run(f"systemd-analyze verify {instance} 2>&1") == ""
-        if unit.endswith(".service"):
-            overall = n1.run(f"systemd-analyze security --no-pager {instance} | grep Overall")
-            print(overall)
-            assert float(overall.split(":")[1].split()[0]) <= 2.0
+        overall = n1.run(f"systemd-analyze security --no-pager {instance} | grep Overall")
+        print(overall)
+        # The service needs six capabilities to give each account a user (tenants.conf).
+        assert float(overall.split(":")[1].split()[0]) <= (2.7 if unit == "boreal-serve.service" else 2.0)

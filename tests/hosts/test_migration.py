@@ -10,14 +10,16 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+from deploy.hosts.package import build
 from loadtest.builds import checkout
 from tests.docs.transcript import code_blocks
 from tests.hosts import test_deploy
-from tests.hosts.machines import Machines
+from tests.hosts.machines import Machines, run
 from tests.hosts.test_deploy import ADDRESSES, ROOT, Operator
 
 pytestmark = test_deploy.pytestmark
 
+BUILD = "import pathlib, sys; from deploy.hosts.package import build; print(build(pathlib.Path(sys.argv[1])))"
 QUERY = """
 import psycopg, sys
 session = psycopg.connect(sys.argv[1], autocommit=True)
@@ -34,13 +36,13 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
     with closing(Machines(place, ADDRESSES)) as machines, checkout("413cc1c3") as earlier:
         machines.boot()
         n1, operator = machines.all[0], Operator(machines, tmp_path)
-        done = machines.operate(
-            "env", "-C", earlier, sys.executable, "-m", "deploy.cli", "hosts", "deploy", old, "--yes"
-        )
+        package = run(sys.executable, "-c", BUILD, place / "packages", cwd=earlier).strip()  # this needs the network
+        command = ("hosts", "deploy", old, "--yes", "--package", package)
+        done = machines.operate("env", "-C", earlier, sys.executable, "-m", "deploy.cli", *command)
         assert done.returncode == 0, done.stdout + done.stderr
         n1.run("boreal sql -c \"CREATE ROLE app LOGIN PASSWORD 'kept'; CREATE TABLE t (id serial PRIMARY KEY)\"")
         before = n1.run("systemctl show boreal --property=MainPID")
-        operator.boreal("hosts", "deploy", new, "--yes")
+        operator.boreal("hosts", "deploy", new, "--yes", "--package", build(place / "packages"))
         assert n1.run("systemctl show boreal --property=MainPID") == before
         n1.run("boreal sql -c 'INSERT INTO t VALUES (DEFAULT); ALTER TABLE t OWNER TO app'")
         page = (ROOT / "docs/guides/upgrade.md").read_text("utf-8")

@@ -188,7 +188,7 @@ def _verify(
     issued_at = datetime.strptime(date, "%Y%m%dT%H%M%S%z").timestamp()
     key_id, _, scope = credential.partition("/")
     if scope != _scope(date, region):
-        raise InvalidSignature("Credential should be scoped to a valid region and to the service 'dsql'.")
+        raise InvalidSignature(f"Credential should be scoped to a valid region, such as {region}, and to 'dsql'.")
     key = keys.find(key_id)
     if key is None:
         raise InvalidSignature("The security token included in the request is invalid.", "UnrecognizedClientException")

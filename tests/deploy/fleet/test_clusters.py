@@ -16,7 +16,9 @@ from http.client import HTTPConnection
 
 import psycopg
 import pytest
+from click.testing import CliRunner
 
+from deploy.cli.main import main
 from deploy.fleet.identity import read_host
 from journal.configuration import Peer
 from journal.remote.channel import Endpoint
@@ -61,6 +63,22 @@ def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
     assert east.delete_cluster(**one)["status"] == "DELETING"
     ohio.get_waiter("cluster_not_exists").wait(**other, WaiterConfig=QUICKLY)
     until(lambda: not any(any(fleet.root.glob(f"*/*/clusters/{each['identifier']}*")) for each in (first, second)))
+
+
+def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:
+    def run(*words: str, status: int = 0) -> str:
+        result = CliRunner().invoke(main, ["service", *words, "--data", str(fleet.data(0))], catch_exceptions=False)
+        assert result.exit_code == status, result.output
+        return result.output
+
+    _, second = fleet.pair()
+    name = second["identifier"]
+    fleet.run(1, second, "CREATE TABLE t AS SELECT 7")
+    assert "--region" in run("get-cluster", name, status=1)
+    assert name in run("list-clusters", "--region", OHIO)
+    assert second["endpoint"] in run("get-cluster", second["arn"])
+    assert run("sql", second["endpoint"], "--plain", "-c", "TABLE t") == "7\n"
+    assert "boreal fleet status ID" in boreal("sql", "--data", fleet.data(0) / "clusters" / name / "data", status=1)
 
 
 def test_http_is_relayed(fleet: Fleet) -> None:

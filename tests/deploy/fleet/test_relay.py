@@ -30,6 +30,7 @@ def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: py
 
         others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=AsyncMock(side_effect=hand_over))]
         host, tasks = relay.Relay(ServiceSettings(), *others, Mock(), Mock()), []
+        host.caught_up.set()
         for address in ["10.0.0.1"] + 5 * ["10.0.0.2"]:
             near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
             stack.callback(far[1].transport.abort)
@@ -45,5 +46,23 @@ def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: py
     async def run() -> None:
         with contextlib.ExitStack() as stack:
             await attack(stack)
+
+    asyncio.run(run())
+
+
+def test_a_restarted_host_takes_no_relayed_client_before_it_knows_of_revocations() -> None:
+    async def run() -> None:
+        hand_over = AsyncMock()
+        others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=hand_over), Mock(), Mock()]
+        host = relay.Relay(ServiceSettings(), *others)
+        near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
+        with contextlib.closing(far[1]):
+            write_frame(far[1], msgspec.msgpack.encode(("host", "cluster", Client("10.0.0.1", 1, "tls"))))
+            serving = asyncio.create_task(host.serve(*near))
+            await asyncio.sleep(0.1)
+            hand_over.assert_not_called()
+            host.caught_up.set()
+            await serving
+            hand_over.assert_awaited_once()
 
     asyncio.run(run())
