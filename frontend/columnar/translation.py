@@ -517,7 +517,7 @@ class Translator:
 
     def _subquery(self, plan: logical.Plan, columns: Sequence[logical.Column]) -> Sql:
         # An expression may be evaluated twice, and could then choose different rows among ties.
-        require(not any(isinstance(item, logical.Limit) for item in walk.walk(plan)), "LIMIT in a subquery")
+        require(not walk.contains(plan, logical.Limit), "LIMIT in a subquery")
         return self._relation(plan, {column.id for column in columns}).select
 
     def _ScalarSubquery(self, node: logical.ScalarSubquery) -> Value:
@@ -538,4 +538,4 @@ class Translator:
 
 def _is_fixed(node: logical.Expression) -> bool:
     """Check whether an expression has one value throughout the statement."""
-    return is_known_at_start(node) and not any(isinstance(item, logical.CaseValue) for item in walk.walk(node))
+    return is_known_at_start(node) and not walk.contains(node, logical.CaseValue)

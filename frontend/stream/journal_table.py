@@ -22,13 +22,12 @@ from frontend.access.privileges import readable_columns
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, output_context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
-from frontend.sql.functions.json.json_construction import json_string, to_json_text
+from frontend.sql.functions.json.json_construction import json_string, to_json_text, to_jsonb_text
 from frontend.stream.changes import Change, Operation, Part, Row
 from frontend.stream.decoder import Decoder
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
-from frontend.types import oids
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
-from frontend.types.json_types import canonical_jsonb, key_order
+from frontend.types.json_types import key_order
 from journal.event import Event, WriteKind, decode_event, decode_event_head
 from journal.log.event_log import LocatedEvent, LocatedRecord, RecordBoundary
 from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
@@ -369,16 +368,10 @@ def jsonb_object(row: Row | None, members: Members, context: Context) -> str | N
     return "{" + ", ".join([name + _jsonb_text(row[place], oid, context) for place, name, oid in members]) + "}"
 
 
-_BARE = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.BOOL, oids.JSONB})
-
-
 def _jsonb_text(value: Any, oid: int, context: Context) -> str:
-    """Return a value's jsonb text. The json text of numbers, containers and json values may need normalizing."""
-    text = to_json_text(value, oid, context)
-    is_canonical = value is None or oid in _BARE or (text[0] == '"' and oid != oids.JSON)
     try:
-        return text if is_canonical else canonical_jsonb(text)
+        return to_jsonb_text(value, oid, context)
     except SqlError as error:
         if not error.sqlstate.startswith("22"):
             raise
-        return json_string(text)  # json allows some texts that jsonb does not, such as "\u0000".
+        return json_string(to_json_text(value, oid, context))  # json allows more than jsonb, such as "\u0000".

@@ -304,8 +304,36 @@ def jsonb_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, .
     Args:
         string_key: The sort key of strings and of object keys.
     """
+    if text[-1].isdigit():
+        return _NUMBER, parse_numeric(text)
     value = _DECODER.decode(text)
     return (-1,) if value == [] else _key(value, string_key)
+
+
+_ENDS_IN_ZERO = re.compile(r"\.[0-9]*0(?![0-9])")
+_COMPARED_START = 256
+_STRING_TOKEN = re.compile(r'("[^"\\]*+(?:\\.[^"\\]*+)*+")')
+
+
+def jsonb_equality_key(text: str) -> str:
+    """Return a text that is the same for exactly the equal jsonb values, without parsing them.
+
+    The canonical texts of equal values differ only in the trailing zeros of fractions.
+    """
+    if _ENDS_IN_ZERO.search(text) is None:
+        return text
+    parts = _STRING_TOKEN.split(text)
+    parts[::2] = _ENDS_IN_ZERO.sub(lambda found: found[0].rstrip("0").rstrip("."), '"'.join(parts[::2])).split('"')
+    return "".join(parts)
+
+
+def jsonb_equal(left: str, right: str) -> bool:
+    """Check whether two jsonb values are equal."""
+    if left == right:
+        return True
+    # Most unequal values differ early, and before either has a fraction.
+    one, other = left[:_COMPARED_START].partition(".")[0], right[:_COMPARED_START].partition(".")[0]
+    return (one.startswith(other) or other.startswith(one)) and jsonb_equality_key(left) == jsonb_equality_key(right)
 
 
 def _key(value: Any, string_key: Callable[[str], Any]) -> tuple[Any, ...]:
@@ -373,6 +401,6 @@ BEHAVIORS: dict[int, TypeBehavior] = {
     oids.JSONB: replace(
         simple_behavior(canonical_jsonb, str, _jsonb_receive, lambda value: b"\x01" + value.encode()),
         sort_key=jsonb_key,
-        hash_key=jsonb_key,
+        hash_key=jsonb_equality_key,
     ),
 }

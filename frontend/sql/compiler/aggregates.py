@@ -30,6 +30,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.physical import OrderedAggregate
 from frontend.sql.plan.walk import references
+from frontend.types import oids
 from frontend.types.registry import hash_key
 
 GROUPS_GIVEN = 32
@@ -181,8 +182,11 @@ class _Call:
                 return pipe.call(f"{finish}(state, {state}, {creation}, {reverse}, {direct}, {hypothetical})")
             return pipe.call(f"{finish}(state, {state}, {creation}, {reverse}, {direct})")
         finish = module.bind(grouping.finish_gathered, "finish")
-        natural = "None"
-        if call.distinct:
+        natural, is_count = "None", call.signature == "count(any)"
+        if call.distinct and is_count and call.arguments[0].type == oids.JSONB and not any(call.collators):
+            # Any order brings equal values together, and this one does not parse them.
+            natural = f"lambda a: '' if a[0] is None else {module.bind(hash_key(oids.JSONB), 'hash_key')}(a[0])"
+        elif call.distinct:
             keys = [
                 logical.SortKey(expression=logical.CaseValue(type=item.type, slot=slot), collator=collator)
                 for slot, (item, collator) in enumerate(zip(call.arguments, call.collators, strict=True))
@@ -191,7 +195,8 @@ class _Call:
             inner = {("case", slot): Binding(f"{argument}[{slot}]", True) for slot in range(len(call.arguments))}
             key, _ = sort_key_code(pipe, keys, inner)
             natural = f"lambda {argument}: {key}"
-        return pipe.call(f"{finish}(state, {state}, {creation}, {bool(call.order_by)}, {reverse}, {natural})")
+        order = f"{bool(call.order_by)}, {reverse}, {natural}, {is_count}"
+        return pipe.call(f"{finish}(state, {state}, {creation}, {order})")
 
 
 def produce_ordered_aggregate(

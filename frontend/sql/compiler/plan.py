@@ -84,7 +84,7 @@ def compile_plan(
     if statement.calls_routines and inline:
         # An inline plan computes all rows of these nodes together, but a routine must see the writes of earlier rows.
         eager = logical.Values | logical.With | logical.SetOperation
-        is_simple = not any(isinstance(item, eager) for item in walk.walk(statement.plan))
+        is_simple = not walk.contains(statement.plan, eager)
         inline = is_simple and not is_remote and statement.command != "SELECT"
     compiler = PlanCompiler(Module(inline, is_remote=is_remote), instrument)
     function = compiler.statement(statement)
@@ -287,6 +287,7 @@ class PlanCompiler:
         self.instrument = instrument
         self.instruments: dict[int, int] = {}
         self.tables: dict[int, int] = {}  # Frame slot of each WITH query's `CteRows`, by query id.
+        self.recursing: set[int] = set()  # Queries whose recursive term is being emitted. Their slots hold a list.
         self.modifying: set[int] = set()  # Ids of the data-modifying WITH queries.
         self.reads = False
         self.changes_settings = False  # If True, stable functions may change value during the statement.

@@ -340,6 +340,9 @@ def produce_project_set(
 
 # ── WITH ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+_STEPS_PER_STEP_AHEAD = 32
+_STEPS_AHEAD_MAX = 64
+
 
 def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit each WITH query as a function whose rows are computed on demand and cached (`CteRows`).
@@ -415,10 +418,17 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
     gather(cte.plan, scope)
     slot, work_table = pipe.plans.frame_slot(pipe)
     pipe.plans.tables[cte.id] = slot
-    with function.block(f"while {module.bind(spilling.count_of, 'count_of')}(fresh):"):
-        function.line(f"{work_table} = {module.bind(CteRows.of, 'work_table')}(fresh)")
-        function.yield_point()
+    pipe.plans.recursing.add(cte.id)
+    function.line("step = yield_step = 0")
+    with function.block(f"while fresh or {module.bind(spilling.count_of, 'count_of')}(fresh):"):
+        function.line(f"{work_table} = fresh")
+        # A yield costs more than a step with one row. But rows may grow with each step, so a query that a LIMIT ends
+        # may run ahead by only a small share of its steps.
+        with function.block("if (step := step + 1) > yield_step:"):
+            function.line(f"yield_step = step + min(step // {_STEPS_PER_STEP_AHEAD}, {_STEPS_AHEAD_MAX})")
+            function.yield_point()
         gather(cte.recursive_step, {**scope, cte.id: _new_version(pipe)})
+    pipe.plans.recursing.remove(cte.id)
 
 
 def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -427,7 +437,13 @@ def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed
     found = scope | _scanned(node, row)
     _complete(pipe, node.cte)
     rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[node.cte]}]"
-    pipe.consume_batches(f"{rows}.{'all' if pipe.module.plain else 'batches'}(state)", row, lambda: consume(found))
+    if node.cte in pipe.plans.recursing:
+        with pipe.function.block(f"for {row} in {rows}:"):
+            pipe.function.counted_yield_point()
+            consume(found)
+    else:
+        batches = f"{rows}.{'all' if pipe.module.plain else 'batches'}(state)"
+        pipe.consume_batches(batches, row, lambda: consume(found))
 
 
 def produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, needed: Needed, consume: Consume) -> None:

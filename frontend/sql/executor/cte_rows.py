@@ -21,26 +21,19 @@ class CteRows:
     """The rows of one evaluation of a WITH query, computed on demand and cached for all scans of it.
 
     Args:
-        function: The query's generated function, which takes the state and `arguments`; None if the rows are complete.
+        function: The query's generated function, which takes the state and `arguments`.
         account: The id under which the execution state tracks the memory of the cached rows.
         arguments: Values of the outer columns that the query references.
     """
 
     __slots__ = ("_account", "_arguments", "_function", "_rows", "_source")
 
-    def __init__(self, function: Callable[..., Any] | None, account: int, *arguments: Any) -> None:
-        self._function = function
+    def __init__(self, function: Callable[..., Any], account: int, *arguments: Any) -> None:
+        self._function: Callable[..., Any] | None = function  # None once the rows are complete
         self._account = account
         self._arguments = arguments
         self._source: Iterator[Any] | None = None
         self._rows: list[Any] = []
-
-    @staticmethod
-    def of(rows: list[Any]) -> CteRows:
-        """Wrap a complete list of rows, such as the working table of a recursive query."""
-        made = CteRows(None, 0)
-        made._rows = rows
-        return made
 
     def all(self, state: ExecutionState) -> list[Any]:
         """Return all rows of the WITH query, running it on the first call.

@@ -107,14 +107,18 @@ def finish_gathered(
     ordered: bool,
     reverse: bool,
     natural: Callable[[tuple[Any, ...]], Any] | None,
+    ignores_order: bool,
 ) -> Finish:
     """Sort the collected rows, feed them to a new accumulator, and return its result.
 
     Args:
         natural: For DISTINCT, returns the sort key of an argument tuple; otherwise None.
+        ignores_order: The result is the same for any order of the rows, as that of count is.
     """
     rows: Iterable[Row]
-    if not gathered.chunks:
+    if ignores_order and not gathered.chunks:
+        rows = gathered.rows
+    elif not gathered.chunks:
         rows = gathered.rows
         if natural is not None and not ordered:
             rows = yield from sort_rows([(natural(arguments), arguments) for _, arguments in rows], SortOrder())

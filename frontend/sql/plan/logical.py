@@ -21,7 +21,7 @@ from collections.abc import Hashable
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
-from frontend.sql.plan.nodes import plan_node
+from frontend.sql.plan.nodes import Summarized, plan_node
 from frontend.sql.plan.value_identity import identity
 from storage.catalog.objects import Table
 
@@ -49,7 +49,7 @@ COMMUTED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 @plan_node
-class Expression:
+class Expression(Summarized):
     """Base class of bound expressions. `type` is a type OID and `typmod` its modifier (-1 for none).
 
     `position` is the 1-based offset in the statement text that errors about this expression point to, or 0 if unknown.
@@ -405,7 +405,7 @@ class Column:
 
 
 @plan_node
-class Plan:
+class Plan(Summarized):
     """Base class of plan nodes. `columns` are the node's output columns, in order."""
 
     columns: tuple[Column, ...]

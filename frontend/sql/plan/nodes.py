@@ -15,6 +15,13 @@ NODE_CLASSES: set[type] = set()
 """Every class that was declared with `plan_node`. `walk.py` enters the instances of all of them."""
 
 
+class Summarized:
+    """The base of plans and expressions. Its slot is not a field, so comparisons ignore it and copies lack it."""
+
+    __slots__ = ("summary",)
+    summary: Any
+
+
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(dataclasses.field,))
 def plan_node(plain: type[Node]) -> type[Node]:
     """Make a class a hashable, slotted, keyword-only dataclass, and add it to `NODE_CLASSES`."""

@@ -9,8 +9,9 @@ This includes access paths and the plans of subqueries.
     rewrite(node, f)           replaces expressions: `f` returns the replacement, or None to descend
     rewrite_plans(plan, f)     applies `f` to every plan node, after rewriting its inputs
 
-Properties of a tree are computed on demand and never stored in it, so they cannot become stale: `free_columns` (outer
-references), `is_volatile` and `has_effects`. `planner/invariants.py` checks that planning preserves them.
+Properties of a tree are computed on demand: `free_columns` (outer references), `is_volatile` and `has_effects`. A node
+keeps those that planning asks for repeatedly (`_Summary`). They cannot become stale, because nodes are immutable and a
+copy starts without them. `planner/invariants.py` checks that planning preserves them.
 """
 
 from __future__ import annotations
@@ -18,12 +19,13 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from operator import is_not
-from typing import Any, TypeVar
+from itertools import repeat
+from operator import attrgetter, is_not
+from typing import Any, NamedTuple, TypeVar
 
 from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical
-from frontend.sql.plan.nodes import NODE_CLASSES, replace
+from frontend.sql.plan.nodes import NODE_CLASSES, Summarized, replace
 from frontend.types import oids
 from storage.catalog.objects import FIRST_USER_OID
 from storage.catalog.type_oids import form_of, is_user_type
@@ -32,6 +34,7 @@ Node = TypeVar("Node")
 
 SUBQUERIES = (logical.ScalarSubquery, logical.Exists, logical.ArraySubquery, logical.QuantifiedSubquery)
 _CALLS = (logical.Call, logical.SetReturningCall)
+_column_id = attrgetter("id")
 
 NOT_EVALUATED = {"evaluated": False}
 """Metadata of a field whose expressions only describe the node, for EXPLAIN and estimates. The traversal skips it."""
@@ -67,19 +70,59 @@ def child_fields(kind: type) -> tuple[str, ...]:
     return _child_fields[kind] or ()
 
 
+class _Children(dict[type, Callable[[Any], tuple[Any, ...]] | None]):
+    """For each node class, a function that returns a node's children, last first. Other classes have None."""
+
+    def __missing__(self, kind: type) -> Callable[[Any], tuple[Any, ...]] | None:
+        function = None
+        if (names := _child_fields[kind]) is not None:
+            tuples = {each.name for each in dataclasses.fields(kind) if re.fullmatch(r"tuple\[.*\]", str(each.type))}
+            parts = [f"*node.{name}[::-1], " if name in tuples else f"node.{name}, " for name in names[::-1]]
+            function = eval(f"lambda node: ({''.join(parts)})")
+        self[kind] = function
+        return function
+
+
+_children = _Children()
+
+
 def walk(node: object, stop: type | tuple[type, ...] = ()) -> Iterator[Any]:
     """Yield every node in the tree, parents first. Instances of `stop` are yielded but not entered."""
     stack: list[Any] = [node]
     while stack:
         item = stack.pop()
-        names = _child_fields[type(item)]
-        if names is not None:
+        if children := _children[type(item)]:
             yield item
-            if names and not (stop and isinstance(item, stop)):
-                for name in names[::-1]:
-                    stack.append(getattr(item, name))
+            if not (stop and isinstance(item, stop)):
+                stack += children(item)
         elif isinstance(item, tuple):
             stack += item[::-1]
+
+
+class _Summary(NamedTuple):
+    classes: tuple[type, ...]
+    references: frozenset[int]
+    is_volatile: bool
+
+
+def _summarize(tree: object) -> _Summary:
+    """Compute a summary, and keep it in the root if that is a plan or an expression."""
+    classes, ids, has_volatile_call = set(), set(), False
+    for item in walk(tree):
+        classes.add(kind := type(item))
+        if kind is logical.ColumnRef:
+            ids.add(item.id)
+        elif kind in _CALLS and item.volatile == "v":
+            has_volatile_call = True
+    summary = _Summary(tuple(classes), frozenset(ids), has_volatile_call)
+    if isinstance(tree, Summarized):
+        tree.summary = summary
+    return summary
+
+
+def contains(node: object, kind: type | tuple[type, ...]) -> bool:
+    """Check whether the tree, including its root and its subqueries, has an instance of `kind`."""
+    return any(map(issubclass, (getattr(node, "summary", None) or _summarize(node)).classes, repeat(kind)))
 
 
 def walk_local(node: object) -> Iterator[logical.Expression]:
@@ -102,6 +145,8 @@ def expressions_of(node: object) -> Iterator[logical.Expression]:
 
 def inputs_of(plan: logical.Plan) -> Iterator[logical.Plan]:
     """Yield the direct input plans of a node, with CTEs before the body."""
+    if isinstance(source := getattr(plan, "input", None), logical.Plan):  # such a node has no other input
+        return iter((source,))
     return (item for item in _nearest(plan) if isinstance(item, logical.Plan))
 
 
@@ -187,7 +232,7 @@ def with_constants(node: Node, parameters: Sequence[Any]) -> Node:
 
 def produced_columns(plan: logical.Plan) -> frozenset[int]:
     """Return the ids of a node's output columns."""
-    return frozenset([column.id for column in plan.columns])
+    return frozenset(map(_column_id, plan.columns))
 
 
 def defined_columns(node: object) -> frozenset[int]:
@@ -204,7 +249,7 @@ def references(node: object) -> frozenset[int]:
     """Return the ids of all columns that a tree references, including those in access paths."""
     if isinstance(node, logical.ColumnRef):
         return frozenset([node.id])
-    return frozenset([item.id for item in walk(node) if isinstance(item, logical.ColumnRef)])
+    return (getattr(node, "summary", None) or _summarize(node)).references
 
 
 def reference_types(node: object) -> dict[int, int]:
@@ -257,7 +302,7 @@ def is_volatile_call(node: object) -> bool:
 
 def is_volatile(node: object) -> bool:
     """Check whether the tree calls a volatile function anywhere."""
-    return any(map(is_volatile_call, walk(node)))
+    return (getattr(node, "summary", None) or _summarize(node)).is_volatile
 
 
 def changes_settings(node: object) -> bool:
@@ -272,12 +317,12 @@ def has_effects(node: object) -> bool:
 
     If so, the number of rows that are computed is observable.
     """
-    return any(isinstance(item, logical.LockRows) or is_volatile_call(item) for item in walk(node))
+    return is_volatile(node) or contains(node, logical.LockRows)
 
 
 def is_repeatable(node: object) -> bool:
     """Check whether the expressions can be evaluated an extra time: they have no volatile call and no subquery."""
-    return not any(is_volatile_call(item) or isinstance(item, logical.Plan) for item in walk(node))
+    return not (is_volatile(node) or contains(node, logical.Plan))
 
 
 def conjuncts(condition: logical.Expression | None) -> list[logical.Expression]:

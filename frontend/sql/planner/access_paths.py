@@ -134,7 +134,7 @@ def filtered(plan: logical.Plan, conditions: Sequence[logical.Expression]) -> lo
 
 def has_subquery(node: object) -> bool:
     """Check whether an expression contains a subquery."""
-    return any(isinstance(item, walk.SUBQUERIES) for item in walk.walk(node))
+    return walk.contains(node, walk.SUBQUERIES)
 
 
 def stripped(expression: logical.Expression) -> logical.Expression:
@@ -262,7 +262,7 @@ def _bound(table: Table, catalog: Catalog, text: str, kind: Any) -> logical.Expr
 # ── matching ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Match:
     """The restriction that one condition places on one key column."""
 

@@ -19,7 +19,7 @@ _new_ids = count(1 << 32)  # higher than any id that the binder assigns
 
 def can_be_copied(cte: logical.CteDefinition) -> bool:
     """Check whether a WITH query can be copied to each reference: it is NOT MATERIALIZED and contains no WITH."""
-    return cte.materialized is False and not any(isinstance(item, logical.With) for item in walk.walk(cte.plan))
+    return cte.materialized is False and not walk.contains(cte.plan, logical.With)
 
 
 def renumbered(plan: logical.Plan) -> logical.Plan:

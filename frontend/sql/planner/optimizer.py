@@ -617,7 +617,7 @@ class Planner(JoinPlanner):
                 return self._ordered_window(source, keys, wanted)
             if isinstance(source, logical.ProjectSet) and not walk.is_volatile(source.expressions):
                 below = _with_replaced(keys, walk.computed_columns(source))
-                if not any(isinstance(item, logical.SetReturningCall) for item in walk.walk(tuple(below))):
+                if not walk.contains(tuple(below), logical.SetReturningCall):
                     inner = self._ordered(source.input, below, wanted)
                     return None if inner is None else self._others(source, inner)
             sort = source.input if isinstance(source, logical.Distinct) else source

@@ -48,11 +48,11 @@ _NOT_SIMPLIFIED = (logical.ColumnRef, logical.Constant, logical.ParameterRef, lo
 
 def rewrite(plan: logical.Plan) -> logical.Plan:
     """Apply constant folding, CTE inlining, subquery pull-up and filter pushdown to a plan and its subqueries."""
-    kinds = {*map(type, walk.walk(plan, walk.SUBQUERIES))}
-    if not kinds.isdisjoint(walk.SUBQUERIES):
+    has_ctes = walk.contains(plan, logical.With)
+    if has_subquery(plan):
         plan = walk.rewrite(plan, _rewritten_subquery)
     plan = walk.rewrite_plans(plan, _simplify_node)
-    if logical.With in kinds:
+    if has_ctes:
         plan = walk.rewrite_plans(plan, _inline_with)
     return push(plan, [])
 

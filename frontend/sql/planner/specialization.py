@@ -33,6 +33,8 @@ def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
         folded = _folded(node.condition, probes)
         return node if folded is node.condition else dataclasses.replace(node, condition=folded)
 
+    if not walk.contains(plan, (logical.BooleanOperation, logical.CaseExpression, logical.Coalesce)):
+        return plan
     return walk.rewrite_plans(plan, in_node, subqueries=True)
 
 
@@ -64,7 +66,7 @@ def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expres
 
     For example, `doc ->> $1` becomes `doc ->> 'kind'` if `probes` knows that $1 is 'kind' in every run of this plan.
     """
-    patterns = [item for item in indexed if any(isinstance(part, logical.Constant) for part in walk.walk(item))]
+    patterns = [item for item in indexed if walk.contains(item, logical.Constant)]
     if not patterns:
         return plan
 

@@ -78,7 +78,7 @@ def _in_join(
 ) -> logical.Plan | None:
     if has_subquery(quantified.operands) or walk.is_volatile(quantified.operands):
         return None
-    if any(isinstance(item, _SUPPLIES_VALUES) for item in walk.walk(quantified.comparison)):
+    if walk.contains(quantified.comparison, _SUPPLIES_VALUES):
         return None  # the comparison has its own CaseValues
     opened = _opened(source, quantified.plan)
     if opened is None:

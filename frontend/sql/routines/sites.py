@@ -402,7 +402,7 @@ def is_simple(query: binder.Query, expression: logical.Expression) -> bool:
     """Check whether an expression can be computed by a plain function: no subqueries, sets, aggregates or waits."""
     if query.aggregates or query.windows or query.set_returning or query.groupings:
         return False
-    return can_run_inline(expression) and not any(isinstance(item, logical.Plan) for item in walk.walk(expression))
+    return can_run_inline(expression) and not walk.contains(expression, logical.Plan)
 
 
 def as_columns(expression: logical.Expression, ids: Sequence[int]) -> logical.Expression:

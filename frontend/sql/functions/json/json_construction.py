@@ -8,14 +8,15 @@ from `records.Record.names` and default to f1, f2, …
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from json.encoder import encode_basestring
 from typing import Any
 
 from frontend.builtin.registry import aggregate, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_value_size
+from frontend.evaluation.large_values import check_value_size, joined
 from frontend.sql.binder.types import Types
 from frontend.sql.functions.text_output import output_text, types_for
 from frontend.types import oids
@@ -23,7 +24,7 @@ from frontend.types.arrays import VECTOR_ELEMENTS, dimensions, flatten
 from frontend.types.casts import element_type
 from frontend.types.datetime import context_zone, format_date, format_timestamp
 from frontend.types.hstore import json_text
-from frontend.types.json_types import canonical_jsonb, dump_json
+from frontend.types.json_types import canonical_jsonb, dump_json, key_order
 from frontend.types.records import field_types
 from frontend.types.registry import is_array, type_by_oid
 from storage.catalog.type_oids import HSTORE_OID, form_of
@@ -32,12 +33,13 @@ from storage.encoding.records import Record
 _ISO = ("ISO", "MDY")
 _NUMBERS = frozenset({oids.FLOAT4, oids.FLOAT8, oids.NUMERIC})
 _INTEGERS = frozenset({oids.INT2, oids.INT4, oids.INT8})
+_UNCHECKED_DEPTH_MAX = 1000
 _INFINITE = frozenset({2**63 - 1, -(2**63), 2147483647, -2147483648})
 
 
 def json_string(text: str) -> str:
     """Return `text` as a quoted JSON string."""
-    return dump_json(str(text))
+    return encode_basestring(text)
 
 
 def _iso_datetime_text(value: int, oid: int, context: Context) -> str:
@@ -83,6 +85,25 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
     return json_string(output_text(value, oid, context))
 
 
+def to_jsonb_text(value: Any, oid: int, context: Context) -> str:
+    """Convert a value of type `oid` to jsonb text. Raise 54001 if it is nested too deeply to be parsed again."""
+    text = to_json_text(value, oid, context)
+    if oid == oids.JSONB:
+        is_canonical = text.count("[") + text.count("{") <= _UNCHECKED_DEPTH_MAX
+    elif text[0] == '"':
+        is_canonical = oid != oids.JSON and oid < oids.FIRST_USER_OID  # a domain may be over json
+    else:
+        is_canonical = value is None or oid in _INTEGERS or oid == oids.BOOL
+    return text if is_canonical else canonical_jsonb(text)
+
+
+def _jsonb_object_text(members: Iterable[tuple[str, str]]) -> str:
+    """Return the jsonb object with these keys and jsonb values. The last value of a key wins."""
+    by_key = dict(members)
+    parts = [f"{json_string(key)}: {by_key[key]}" for key in sorted(by_key, key=key_order)]
+    return "{" + joined(", ", parts) + "}"
+
+
 def _array_text(array: list[Any], element: int, context: Context, separator: str) -> str:
     items = (
         _array_text(item, element, context, ",") if isinstance(item, list) else to_json_text(item, element, context)
@@ -116,7 +137,7 @@ def to_json(context: Context, value: Any, *, argument_types: tuple[int, ...]) ->
 def to_jsonb(context: Context, value: Any, *, argument_types: tuple[int, ...]) -> str:
     if argument_types[0] == oids.JSONB:
         return str(value)
-    return canonical_jsonb(to_json_text(value, argument_types[0], context))
+    return to_jsonb_text(value, argument_types[0], context)
 
 
 @scalar("array_to_json(anyarray)", "array_to_json(anyarray,bool)", context=True, typed=True)
@@ -151,25 +172,25 @@ def _pairs(
             hint=f"The arguments of {name}() must consist of alternating keys and values.",
         )
     types = types_for(arguments, argument_types)
+    convert = to_json_text if name == "json_build_object" else to_jsonb_text
     for place in range(0, len(arguments), 2):
         if arguments[place] is None:
             if name == "json_build_object":
                 raise SqlError("22004", "null value not allowed for object key")
             raise SqlError("22023", f"argument {place + 1}: key must not be null")
         key = key_text(arguments[place], types[place], context)
-        yield key, to_json_text(arguments[place + 1], types[place + 1], context)
+        yield key, convert(arguments[place + 1], types[place + 1], context)
 
 
 @scalar("json_build_object(any)", "json_build_object()", context=True, typed=True)
 def json_build_object(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
     pairs = _pairs("json_build_object", arguments, argument_types, context)
-    return "{" + ", ".join(f"{json_string(key)} : {value}" for key, value in pairs) + "}"
+    return "{" + _json_members_text(pairs) + "}"
 
 
 @scalar("jsonb_build_object(any)", "jsonb_build_object()", context=True, typed=True)
 def jsonb_build_object(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
-    pairs = _pairs("jsonb_build_object", arguments, argument_types, context)
-    return canonical_jsonb("{" + ",".join(f"{json_string(key)}:{value}" for key, value in pairs) + "}")
+    return _jsonb_object_text(_pairs("jsonb_build_object", arguments, argument_types, context))
 
 
 @scalar("json_build_array(any)", "json_build_array()", context=True, typed=True)
@@ -180,7 +201,8 @@ def json_build_array(context: Context, *arguments: Any, argument_types: tuple[in
 
 @scalar("jsonb_build_array(any)", "jsonb_build_array()", context=True, typed=True)
 def jsonb_build_array(context: Context, *arguments: Any, argument_types: tuple[int, ...]) -> str:
-    return canonical_jsonb(json_build_array(context, *arguments, argument_types=argument_types))
+    values = zip(arguments, types_for(arguments, argument_types), strict=False)
+    return "[" + joined(", ", [to_jsonb_text(item, oid, context) for item, oid in values]) + "]"
 
 
 def build_object(
@@ -201,9 +223,12 @@ def build_object(
             raise _repeated_key(key, binary)
         seen.add(key)
         if value is not None or not absent:
-            members.append(f"{json_string(key)} : {text}")
-    result = "{" + ", ".join(members) + "}"
-    return canonical_jsonb(result) if binary else result
+            members.append((key, text))
+    return _jsonb_object_text(members) if binary else "{" + _json_members_text(members) + "}"
+
+
+def _json_members_text(members: Iterable[tuple[str, str]]) -> str:
+    return joined(", ", [f"{json_string(key)} : {text}" for key, text in members])
 
 
 def _repeated_key(key: str, binary: bool) -> SqlError:
@@ -220,10 +245,9 @@ def build_array(
         absent: Omit NULL values (ABSENT ON NULL).
         unique: Ignored, because arrays have no keys.
     """
-    values = zip(arguments, types, strict=True)
-    items = [to_json_text(value, oid, context) for value, oid in values if value is not None or not absent]
-    result = "[" + ", ".join(items) + "]"
-    return canonical_jsonb(result) if binary else result
+    values, convert = zip(arguments, types, strict=True), to_jsonb_text if binary else to_json_text
+    items = [convert(value, oid, context) for value, oid in values if value is not None or not absent]
+    return "[" + joined(", ", items) + "]"
 
 
 def build_elements(
@@ -289,12 +313,12 @@ class JsonArray:
     def __init__(self, binary: bool, strict: bool, context: Context, *, argument_types: tuple[int, ...]) -> None:
         self.context = context
         self.oid = oid = argument_types[0]
-        self.binary = binary
+        self.convert = to_jsonb_text if binary else to_json_text
         self.strict = strict
         self.any = False
         self.texts: list[str] = []
         of_rows = form_of(oid) == oids.RECORD or form_of(oid) >= oids.FIRST_USER_OID  # A row type, or an array of one.
-        self.separator = ", \n " if of_rows or is_array(oid) else ", "
+        self.separator = ", \n " if not binary and (of_rows or is_array(oid)) else ", "
 
     def add(self, value: Any) -> None:
         self.any = True
@@ -302,14 +326,13 @@ class JsonArray:
             return
         if self.texts:
             self.texts.append(", " if value is None else self.separator)
-        self.texts.append(to_json_text(value, self.oid, self.context))
+        self.texts.append(self.convert(value, self.oid, self.context))
 
     def result(self) -> str | None:
         if not self.any:
             return None
         check_value_size(sum(map(len, self.texts)))
-        text = "[" + "".join(self.texts) + "]"
-        return canonical_jsonb(text) if self.binary else text
+        return "[" + "".join(self.texts) + "]"
 
 
 class JsonObject:
@@ -325,7 +348,7 @@ class JsonObject:
         self.unique = unique
         self.seen: set[str] = set()
         self.any = False
-        self.texts: list[str] = []
+        self.members: list[tuple[str, str]] = []
 
     def add(self, key: Any, value: Any) -> None:
         self.any = True
@@ -340,14 +363,13 @@ class JsonObject:
             self.seen.add(name)
         if value is None and self.strict:
             return
-        self.texts.append(f"{json_string(name)} : {to_json_text(value, self.value_type, self.context)}")
+        convert = to_jsonb_text if self.binary else to_json_text
+        self.members.append((name, convert(value, self.value_type, self.context)))
 
     def result(self) -> str | None:
         if not self.any:
             return None
-        check_value_size(sum(map(len, self.texts)))
-        text = "{ " + ", ".join(self.texts) + " }"
-        return canonical_jsonb(text) if self.binary else text
+        return _jsonb_object_text(self.members) if self.binary else "{ " + _json_members_text(self.members) + " }"
 
 
 for _prefix, _binary in (("json", False), ("jsonb", True)):

@@ -1,0 +1,15 @@
+with recursive r(n) as (select 1 union all select n + 1 from r where n < 5000) select count(*), sum(n) from r;
+with recursive r(s) as (select 'x'::text union all select s || s from r) select length(s) from r limit 18;
+with recursive r(n) as (select 1 union all select n + 1 + 0 / (3001 - n) from r) select max(n) from (select n from r limit 3001) q;
+with recursive r(n) as (select 1 union all select n + 1 + 0 / (3001 - n) from r) select max(n) from (select n from r limit 3002) q;
+with recursive r(n) as (select 1 union select (n * 7) % 2003 from r) select count(*) from r;
+with recursive r(n) as (select 1 union all (with w as materialized (select n from r) select a.n + 1 from w a, w b where a.n < 200)) select sum(n) from r;
+with recursive r(n) as (select 1 union all select m + 1 from (select n m from r order by n limit 1) q where m < 200) select sum(a.n * b.n) from r a join r b on a.n = b.n + 1;
+select k, (with recursive r(n) as (select k union all select n + k from r where n < 300) select sum(n) from r) from generate_series(1, 3) k;
+create sequence steps;
+with recursive r(n) as (select 0::int8 union all select nextval('steps') from r) select max(n) from (select n from r limit 500) q;
+select last_value from steps;
+set work_mem = '64kB';
+with recursive r(n, d) as (select n, 0 from generate_series(1, 6000) n union all select n, d + 1 from r where d < 2) select count(*), sum(n * d) from r;
+with recursive r(n, s) as (select 1, '' union select n % 3000 + 1, repeat('x', 100) from r) select count(*) from r;
+reset work_mem;
