@@ -90,6 +90,7 @@ class LocalNodes:
         self._stale = {*self._state.placements, *self._identifiers, *(unplaced & self._state.deleted)} - {""}
         self._are_keys_stale = True
         self._unapplied: set[str] = set()
+        self._draining: set[str] = set()  # identifiers
         self._wake = tasks.repeat("update this host's clusters", self._apply)
         control.on_rows.append(self._on_rows)
         links.on_change.append(self._hold)
@@ -225,6 +226,12 @@ class LocalNodes:
                     raise FileExistsError(
                         f"the recovered fleet does not know the member in {store.directory(identifier)}"
                     )
+                if self._supervisor.is_awake(identifier):
+                    if identifier not in self._draining:
+                        self._draining.add(identifier)
+                        self._tasks.spawn(self._drain(key, identifier))
+                    wanted.pop(identifier, None)
+                    continue
                 async with store.lock(identifier):
                     await self._lifecycle.discard(identifier)
                 present.remove(identifier)
@@ -234,6 +241,15 @@ class LocalNodes:
             present.add(record.identifier)
         if not present:
             del self._identifiers[key]
+
+    async def _drain(self, key: str, identifier: str) -> None:
+        """Stop a node, and apply its placement again. Its tenant can make that slow, so no revocation waits for it."""
+        try:
+            await self._supervisor.remove(identifier)
+        finally:
+            self._draining.remove(identifier)
+            self._stale.add(key)
+            self._wake()
 
     async def _save(self, new: Cluster) -> None:
         old, membership = self._store.get(new.identifier), new.membership

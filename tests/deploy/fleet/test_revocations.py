@@ -1,0 +1,34 @@
+"""A revoked key or a Deny takes effect on every connected host, also on one that is busy or cannot write."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.deploy.fleet.fleets import EAST, Fleet, until
+from tests.soak import soak
+
+pytestmark = pytest.mark.timeout(900)
+DENY = json.dumps({"Statement": {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnect*", "Resource": "*"}})
+
+
+@soak
+def test_the_deletions_of_another_account_do_not_delay_a_deny(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as sessions:
+        key = fleet.services[0].new_key(account="111111111111")
+        until(lambda: all(each.keys.find(key.id) for each in fleet.services.values()))
+        other, victim = fleet.client(key=key), fleet.client().create_cluster()
+        fleet.run(0, victim, "SELECT")
+        doomed = [other.create_cluster(deletionProtectionEnabled=False) for _ in range(4)]
+        for cluster in doomed:  # an open transaction makes each node drain for as long as it may
+            sessions.enter_context(contextlib.closing(fleet.connect(0, cluster, key=key))).execute("BEGIN")
+        for cluster in doomed:
+            other.delete_cluster(identifier=cluster["identifier"])
+        fleet.client().put_cluster_policy(identifier=victim["identifier"], policy=DENY)
+        with pytest.raises(psycopg.OperationalError, match="access denied"):
+            fleet.connect(0, victim).close()
+        until(lambda: not any(any(tmp_path.glob(f"*/*/clusters/{each['identifier']}*")) for each in doomed))
