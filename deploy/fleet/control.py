@@ -62,11 +62,13 @@ class Control:
 
     Attributes:
         on_rows: Callbacks that get the rows that have been applied to the copy.
+        is_outdated: The latest attempt to store newer rows has failed.
     """
 
     def __init__(self, state: State, links: Links, tasks: Tasks, system_data: Path) -> None:
         self.state = state
         self.on_rows: list[Callable[[Sequence[Row]], None]] = []
+        self.is_outdated = False
         self._links = links
         self._tasks = tasks
         self._system_data = system_data
@@ -165,7 +167,10 @@ class Control:
         async def apply() -> None:
             async with self._applying:
                 if newer := [row for row in rows if row.version > self.state.version]:
-                    await self.state.apply(newer)
+                    try:
+                        await self.state.apply(newer)
+                    finally:
+                        self.is_outdated = self.state.version < newer[-1].version
                     for callback in self.on_rows:
                         callback(newer)
                     self._links.announce(version=self.state.version)

@@ -167,6 +167,7 @@ class FleetHost:
         return changes
 
     async def _publish(self) -> None:
+        self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._links.announce(failing=self._nodes.failing(self._maintenance.damaged), locked=self._nodes.locked())
         self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
         if self._state.version:
@@ -241,6 +242,8 @@ class FleetHost:
         # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
         locked = {key for presence in links.present.values() for key in presence.locked}
         for name, presence in links.present.items():
+            if presence.is_outdated:
+                problems.append(f"host {name} takes no clients, because it cannot store changes; its log says why")
             if failing := sorted(presence.failing - locked):
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:

@@ -46,6 +46,7 @@ class Presence(msgspec.Struct, frozen=True):
         demanded: The placements whose nodes must all run, because one on this host has demand.
         failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
         locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
+        is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
         hears: The hosts that it is connected to.
         free_bytes: Its free disk space, rounded down to a power of two so that it rarely changes.
     """
@@ -61,6 +62,7 @@ class Presence(msgspec.Struct, frozen=True):
     is_stopping: bool = False
     failing: frozenset[str] = frozenset()
     locked: frozenset[str] = frozenset()
+    is_outdated: bool = False
 
     @property
     def has_space(self) -> bool:

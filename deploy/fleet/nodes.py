@@ -74,6 +74,7 @@ class LocalNodes:
         lifecycle: Lifecycle,
     ) -> None:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
+        self.has_outdated_keys = False  # the latest attempt to store them has failed
         self._settings = settings
         self._fleet_key = settings.read_fleet_key()
         self._state = control.state
@@ -194,6 +195,7 @@ class LocalNodes:
                 await asyncio.to_thread(AccessKeys(self._keys.path).merge, list(self._state.keys.values()))
             except EXPECTED as error:
                 self._are_keys_stale, failure = True, error
+            self.has_outdated_keys = failure is not None
         for key in sorted(self._stale, key=lambda each: each != SYSTEM):
             self._stale.remove(key)
             try:

@@ -140,6 +140,7 @@ class Relay:
             node
             for node in self._state.placements[cluster.placement].all_nodes
             if node.slot.cluster == identifier and node.state == "member" and self._links.is_up(node.host)
+            if not self._links.present[node.host].is_outdated
             if node.slot.role == "full" or self._loads.of(node).is_ready
         ]
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import json
+import resource
 from pathlib import Path
 
 import psycopg
 import pytest
 
-from tests.deploy.fleet.fleets import EAST, Fleet, until
+from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Fleet, until
 from tests.soak import soak
 
 pytestmark = pytest.mark.timeout(900)
@@ -32,3 +33,20 @@ def test_the_deletions_of_another_account_do_not_delay_a_deny(tmp_path: Path) ->
         with pytest.raises(psycopg.OperationalError, match="access denied"):
             fleet.connect(0, victim).close()
         until(lambda: not any(any(tmp_path.glob(f"*/*/clusters/{each['identifier']}*")) for each in doomed))
+
+
+@soak
+def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST) as fleet:
+        _, cluster = fleet.pair()
+        fleet.run(1, cluster, "SELECT")
+        earlier = resource.prlimit(fleet.services[1].pid, resource.RLIMIT_FSIZE, (0, resource.RLIM_INFINITY))
+        fleet.client(OHIO).put_cluster_policy(identifier=cluster["identifier"], policy=DENY)
+        for number in (0, 1):
+            with pytest.raises(psycopg.OperationalError, match="no host of the cluster"):
+                fleet.connect(number, cluster).close()
+        assert any("cannot store" in each for each in fleet.status().problems)
+        resource.prlimit(fleet.services[1].pid, resource.RLIMIT_FSIZE, earlier)
+        fleet.settle()
+        with pytest.raises(psycopg.OperationalError, match="access denied"):
+            fleet.connect(1, cluster).close()
