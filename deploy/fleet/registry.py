@@ -45,13 +45,19 @@ class Registry:
         """Carry out a request for the caller's region. Raise ApiError if it is refused or there is no quorum."""
         if caller.region not in self._operations:
             self._operations[caller.region] = Operations(replace(self._settings, region=caller.region), self, None)
-        operations = self._operations[caller.region]
+
+        async def run() -> Response:
+            # The key was looked up in this host's file, which may not have the revocations of its copy yet.
+            if self._state.keys.get(caller.key.id, caller.key).revoked_at is not None:
+                raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
+            return await self._operations[caller.region].call(request, caller)
+
         if model.OPERATIONS[type(request).__name__].method == "GET":
             with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
                 await self._control.refresh()
-            return await operations.call(request, caller)
+            return await run()
         try:
-            response = await self._control.transact(lambda: operations.call(request, caller))
+            response = await self._control.transact(run)
         except Unavailable as error:
             raise ApiError("InternalServerException", f"{error}; try again with the same clientToken") from error
         await self._control.spread()

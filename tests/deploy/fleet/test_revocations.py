@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import json
+import os
 import resource
 from pathlib import Path
 
 import psycopg
 import pytest
 
-from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Fleet, until
+from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.service.aws import refused
 from tests.soak import soak
 
 pytestmark = pytest.mark.timeout(900)
@@ -50,3 +53,16 @@ def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> Non
         fleet.settle()
         with pytest.raises(psycopg.OperationalError, match="access denied"):
             fleet.connect(1, cluster).close()
+
+
+@soak
+def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST) as fleet, contextlib.ExitStack() as closing:
+        key = fleet.services[0].new_key()
+        until(lambda: fleet.services[1].keys.find(key.id))
+        closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
+        fcntl.flock(directory, fcntl.LOCK_EX)  # the host cannot replace its file of keys
+        boreal("access-key", "revoke", key.id, "--data", fleet.data(0))
+        dsql = fleet.client(EAST, 1, key=key)
+        refused("UnrecognizedClientException", "", dsql.list_clusters)
+        refused("UnrecognizedClientException", "", dsql.create_cluster, multiRegionProperties={"witnessRegion": WEST})
