@@ -20,7 +20,7 @@ from deploy.fleet.placement import new_placement, with_node
 from deploy.fleet.registry import MEMBERS
 from deploy.fleet.state import Changes, Host, Node, Placement, Row, Slot
 from deploy.fleet.tasks import EXPECTED, Tasks
-from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership, new_identifier
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership, cluster_of, new_identifier
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
 from deploy.service.streams import StreamReport
@@ -205,6 +205,9 @@ class LocalNodes:
                 self._stale.add(key)
                 self._unapplied.add(key)
                 failure = error
+                for old in filter(None, map(self._store.get, self._identifiers.get(key, ()))):
+                    if old.policy != self._state.clusters.get(cluster_of(old.identifier), old).policy:
+                        self._drain(key, old.identifier)  # it must not admit clients under the old one
             self._hold()
         if not self._are_keys_stale:
             self._links.announce(applied_version=version)
@@ -229,9 +232,7 @@ class LocalNodes:
                         f"the recovered fleet does not know the member in {store.directory(identifier)}"
                     )
                 if self._supervisor.is_awake(identifier):
-                    if identifier not in self._draining:
-                        self._draining.add(identifier)
-                        self._tasks.spawn(self._drain(key, identifier))
+                    self._drain(key, identifier)
                     wanted.pop(identifier, None)
                     continue
                 async with store.lock(identifier):
@@ -244,14 +245,20 @@ class LocalNodes:
         if not present:
             del self._identifiers[key]
 
-    async def _drain(self, key: str, identifier: str) -> None:
+    def _drain(self, key: str, identifier: str) -> None:
         """Stop a node, and apply its placement again. Its tenant can make that slow, so no revocation waits for it."""
-        try:
-            await self._supervisor.remove(identifier)
-        finally:
-            self._draining.remove(identifier)
-            self._stale.add(key)
-            self._wake()
+
+        async def drain() -> None:
+            try:
+                await self._supervisor.remove(identifier)
+            finally:
+                self._draining.remove(identifier)
+                self._stale.add(key)
+                self._wake()
+
+        if identifier not in self._draining:
+            self._draining.add(identifier)
+            self._tasks.spawn(drain())
 
     async def _save(self, new: Cluster) -> None:
         old, membership = self._store.get(new.identifier), new.membership
@@ -266,18 +273,12 @@ class LocalNodes:
             new = replace(new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since)
         if new == old:
             return
-        if old is not None and old.membership is None:
-            if not membership.is_founder:
-                raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
-            await self._store.save(new)
+        is_single = old is not None and old.membership is None
+        if is_single and not membership.is_founder:
+            raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
+        await self._store.save(new)
+        if is_single:
             await self._supervisor.restart(new.identifier)  # it runs as a single node
-        else:
-            try:
-                await self._store.save(new)
-            except OSError:
-                if old is not None and old.policy != new.policy:  # it must not admit clients under the old one
-                    await self._supervisor.remove(new.identifier)
-                raise
         self._lifecycle.follow(old, new)
 
     def _record(self, placement: Placement, node: Node) -> Cluster:

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import fcntl
 import json
 import os
 import resource
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import psycopg
 import pytest
+from msgspec.structs import replace
 
+from deploy.fleet.nodes import LocalNodes
+from deploy.fleet.state import Host, Node, Placement, Slot, State
+from deploy.fleet.tasks import Tasks
+from deploy.service.clusters import Cluster, ClusterStore
+from deploy.service.settings import ServiceSettings
 from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.service.aws import refused
 from tests.soak import soak
@@ -66,3 +74,29 @@ def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -
         dsql = fleet.client(EAST, 1, key=key)
         refused("UnrecognizedClientException", "", dsql.list_clusters)
         refused("UnrecognizedClientException", "", dsql.create_cluster, multiRegionProperties={"witnessRegion": WEST})
+
+
+def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path) -> None:
+    settings, name = ServiceSettings(data_directory=str(tmp_path)), "a" * 26
+    settings.fleet_key_file.write_text("00" * 32)
+    cluster = Cluster(identifier=name, account="0" * 12, placement=name)
+    member, gateway = Node(1, "host", Slot(EAST, "full", name)), Node(1001, "host", Slot(EAST, "gateway", name))
+    store, supervisor = ClusterStore(settings), Mock(demanded=(), remove=AsyncMock())
+    links, tasks = Mock(present={}), Tasks()
+    links.name = "host"
+
+    async def run(state: State) -> None:
+        state.hosts["host"] = Host(name="host", region=EAST, zone="a", address="127.0.0.1", port=7400)
+        state.clusters[name], state.placements[name] = cluster, Placement(name, (member.slot,), (member, gateway))
+        nodes = LocalNodes(settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock())
+        await nodes._apply()
+        (store.directory(name) / "policy.json.tmp").mkdir()  # the member's record cannot be written
+        state.clusters[name] = replace(cluster, policy=DENY)
+        nodes._stale.add(name)
+        with pytest.raises(IsADirectoryError):
+            await nodes._apply()
+        await asyncio.sleep(0)
+        assert {call.args[0] for call in supervisor.remove.mock_calls} == {member.identifier, gateway.identifier}
+
+    with contextlib.closing(State(tmp_path, bytes(32))) as state:
+        asyncio.run(run(state))
