@@ -186,7 +186,7 @@ class Operations:
         receipt, clusters = _receipt(request, caller), self._store.all()
         for earlier in filter(self._is_here, clusters):
             if _is_retry(receipt, earlier.creation):
-                return earlier
+                return replace(earlier, tags=request.tags)  # the caller may not be allowed to read the present ones
         if len(clusters) >= settings.clusters_max:
             message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
             raise over_quota("*", "clusters_max", message)

@@ -76,6 +76,19 @@ def test_a_copy_that_waits_for_its_peers_is_no_way_around_a_later_policy(tmp_pat
         asyncio.run(peer_under(action))
 
 
+def test_a_repeated_creation_is_no_way_around_a_later_policy(tmp_path: Path) -> None:
+    async def repeat() -> None:
+        settings = ServiceSettings(data_directory=str(tmp_path))
+        store = ClusterStore(settings)
+        operations, request = Operations(settings, store, None), model.CreateCluster(tags={"a": ""}, client_token="1")
+        first = await operations.call(request, ADMIN)
+        policy = '{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "dsql:*", "Resource": "*"}}'
+        await store.save(replace(*store.all(), policy=policy, tags={"later": "secret"}))
+        assert (await operations.call(request, ADMIN))["tags"] == first["tags"]
+
+    asyncio.run(repeat())
+
+
 def test_a_source_is_not_deleted_while_its_copy_is_being_recorded(tmp_path: Path) -> None:
     async def race() -> None:
         settings = ServiceSettings(data_directory=str(tmp_path))
