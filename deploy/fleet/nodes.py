@@ -20,7 +20,7 @@ from deploy.fleet.placement import new_placement, with_node
 from deploy.fleet.registry import MEMBERS
 from deploy.fleet.state import Changes, Host, Node, Placement, Row, Slot
 from deploy.fleet.tasks import EXPECTED, Tasks
-from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership, new_identifier
+from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership, cluster_of, new_identifier
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
 from deploy.service.streams import StreamReport
@@ -74,6 +74,7 @@ class LocalNodes:
         lifecycle: Lifecycle,
     ) -> None:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
+        self.has_outdated_keys = False  # the latest attempt to store them has failed
         self._settings = settings
         self._fleet_key = settings.read_fleet_key()
         self._state = control.state
@@ -90,6 +91,7 @@ class LocalNodes:
         self._stale = {*self._state.placements, *self._identifiers, *(unplaced & self._state.deleted)} - {""}
         self._are_keys_stale = True
         self._unapplied: set[str] = set()
+        self._draining: set[str] = set()  # identifiers
         self._wake = tasks.repeat("update this host's clusters", self._apply)
         control.on_rows.append(self._on_rows)
         links.on_change.append(self._hold)
@@ -193,6 +195,7 @@ class LocalNodes:
                 await asyncio.to_thread(AccessKeys(self._keys.path).merge, list(self._state.keys.values()))
             except EXPECTED as error:
                 self._are_keys_stale, failure = True, error
+            self.has_outdated_keys = failure is not None
         for key in sorted(self._stale, key=lambda each: each != SYSTEM):
             self._stale.remove(key)
             try:
@@ -202,6 +205,9 @@ class LocalNodes:
                 self._stale.add(key)
                 self._unapplied.add(key)
                 failure = error
+                for old in filter(None, map(self._store.get, self._identifiers.get(key, ()))):
+                    if old.policy != self._state.clusters.get(cluster_of(old.identifier), old).policy:
+                        self._drain(key, old.identifier)  # it must not admit clients under the old one
             self._hold()
         if not self._are_keys_stale:
             self._links.announce(applied_version=version)
@@ -225,6 +231,10 @@ class LocalNodes:
                     raise FileExistsError(
                         f"the recovered fleet does not know the member in {store.directory(identifier)}"
                     )
+                if self._supervisor.is_awake(identifier):
+                    self._drain(key, identifier)
+                    wanted.pop(identifier, None)
+                    continue
                 async with store.lock(identifier):
                     await self._lifecycle.discard(identifier)
                 present.remove(identifier)
@@ -234,6 +244,21 @@ class LocalNodes:
             present.add(record.identifier)
         if not present:
             del self._identifiers[key]
+
+    def _drain(self, key: str, identifier: str) -> None:
+        """Stop a node, and apply its placement again. Its tenant can make that slow, so no revocation waits for it."""
+
+        async def drain() -> None:
+            try:
+                await self._supervisor.remove(identifier)
+            finally:
+                self._draining.remove(identifier)
+                self._stale.add(key)
+                self._wake()
+
+        if identifier not in self._draining:
+            self._draining.add(identifier)
+            self._tasks.spawn(drain())
 
     async def _save(self, new: Cluster) -> None:
         old, membership = self._store.get(new.identifier), new.membership
@@ -248,18 +273,12 @@ class LocalNodes:
             new = replace(new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since)
         if new == old:
             return
-        if old is not None and old.membership is None:
-            if not membership.is_founder:
-                raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
-            await self._store.save(new)
+        is_single = old is not None and old.membership is None
+        if is_single and not membership.is_founder:
+            raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
+        await self._store.save(new)
+        if is_single:
             await self._supervisor.restart(new.identifier)  # it runs as a single node
-        else:
-            try:
-                await self._store.save(new)
-            except OSError:
-                if old is not None and old.policy != new.policy:  # it must not admit clients under the old one
-                    await self._supervisor.remove(new.identifier)
-                raise
         self._lifecycle.follow(old, new)
 
     def _record(self, placement: Placement, node: Node) -> Cluster:
