@@ -136,7 +136,7 @@ def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, EAST, EAST, OHIO, WEST, **SETTINGS, host_lost_seconds=15) as fleet:
         shop = Shop(fleet, fleet.pair()[0])
         shop.fill()
-        shop.wait("growing", shop.extras)
+        shop.wait("growing", lambda: shop.run("SELECT 1") and shop.extras())  # a sleeping cluster does not grow
         fleet.kill(*fleet.services)
         fleet.start(*range(5))
         shop.wait("grown after a crash", lambda: len(shop.extras("storage")) == 3)
