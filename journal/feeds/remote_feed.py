@@ -170,7 +170,8 @@ class FeedServer:
         header = FeedHeader(refused, self._membership.configuration, self._leads(), begins_later, events.timelines)
         write_frame(writer, _encode(header))
         if refused:
-            logger.warning("refused a feed request from %s: %s", name, refused)
+            level = logging.INFO if begins_later else logging.WARNING  # the peer then asks for the base snapshot
+            logger.log(level, "refused a feed request from %s: %s", name, refused)
             await writer.drain()
             return
         self._count += 1

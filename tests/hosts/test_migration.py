@@ -46,7 +46,7 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
         assert n1.run("systemctl show boreal --property=MainPID") == before
         n1.run("boreal sql -c 'INSERT INTO t VALUES (DEFAULT); ALTER TABLE t OWNER TO app'")
         page = (ROOT / "docs/guides/upgrade.md").read_text("utf-8")
-        [commands] = [block for block in code_blocks(page, "sh") if "restore-cluster" in block]
+        [commands] = [block for block in code_blocks(page.replace("\n    ", "\n"), "sh") if "restore-cluster" in block]
         identifier = n1.run(commands).split()[-1]
         for machine in machines.all:
             machine.run("systemctl disable --now boreal boreal-backup boreal-backup-expire.timer")
