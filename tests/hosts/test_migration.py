@@ -20,6 +20,7 @@ from tests.hosts.test_deploy import ADDRESSES, ROOT, Operator
 pytestmark = test_deploy.pytestmark
 
 BUILD = "import pathlib, sys; from deploy.hosts.package import build; print(build(pathlib.Path(sys.argv[1])))"
+UNITS = "boreal boreal-backup boreal-backup-expire.timer"
 QUERY = """
 import psycopg, sys
 session = psycopg.connect(sys.argv[1], autocommit=True)
@@ -49,7 +50,7 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
         [commands] = [block for block in code_blocks(page.replace("\n    ", "\n"), "sh") if "restore-cluster" in block]
         identifier = n1.run(commands).split()[-1]
         for machine in machines.all:
-            machine.run("systemctl disable --now boreal boreal-backup boreal-backup-expire.timer")
+            machine.run(f"systemctl stop {UNITS}; systemctl disable {UNITS}")
         n1.remove()
         target = f"host={identifier}.dsql.north.example.com hostaddr={ADDRESSES['n2']} user=app password=kept "
         target += f"dbname=postgres sslmode=verify-full sslrootcert={tmp_path}/fleet/ca.pem"
