@@ -83,7 +83,7 @@ def compile_plan(
     inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
     if statement.calls_routines and inline:
         # An inline plan computes all rows of these nodes together, but a routine must see the writes of earlier rows.
-        eager = logical.Values | logical.With | logical.SetOperation
+        eager = logical.Values, logical.With, logical.SetOperation
         is_simple = not walk.contains(statement.plan, eager)
         inline = is_simple and not is_remote and statement.command != "SELECT"
     compiler = PlanCompiler(Module(inline, is_remote=is_remote), instrument)

@@ -35,15 +35,15 @@ def test_the_deletions_of_another_account_do_not_delay_a_deny(tmp_path: Path) ->
         until(lambda: all(each.keys.find(key.id) for each in fleet.services.values()))
         other, victim = fleet.client(key=key), fleet.client().create_cluster()
         fleet.run(0, victim, "SELECT")
-        doomed = [other.create_cluster(deletionProtectionEnabled=False) for _ in range(4)]
-        for cluster in doomed:  # an open transaction makes each node drain for as long as it may
+        deleted = [other.create_cluster(deletionProtectionEnabled=False) for _ in range(4)]
+        for cluster in deleted:  # an open transaction makes each node drain for as long as it may
             sessions.enter_context(contextlib.closing(fleet.connect(0, cluster, key=key))).execute("BEGIN")
-        for cluster in doomed:
+        for cluster in deleted:
             other.delete_cluster(identifier=cluster["identifier"])
         fleet.client().put_cluster_policy(identifier=victim["identifier"], policy=DENY)
         with pytest.raises(psycopg.OperationalError, match="access denied"):
             fleet.connect(0, victim).close()
-        until(lambda: not any(any(tmp_path.glob(f"*/*/clusters/{each['identifier']}*")) for each in doomed))
+        until(lambda: not any(any(tmp_path.glob(f"*/*/clusters/{each['identifier']}*")) for each in deleted))
 
 
 @soak

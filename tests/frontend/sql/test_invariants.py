@@ -40,6 +40,14 @@ def test_every_field_that_can_hold_a_node_is_traversed() -> None:
     assert skipped == {(logical.Constant, "value"), compiled_separately, *describing}
 
 
+def test_a_copy_of_a_node_does_not_inherit_its_summary() -> None:
+    negation = logical.Not(type=16, operand=logical.ColumnRef(type=16, id=1))
+    assert (walk.references(negation), walk.contains(negation, logical.Constant)) == ({1}, False)
+    constant = logical.Constant(type=16, value=True)
+    for copy in (walk.substitute(negation, {1: constant}), dataclasses.replace(negation, operand=constant)):
+        assert (walk.references(copy), walk.contains(copy, logical.Constant)) == (set(), True)
+
+
 def test_a_subquery_in_an_index_key_is_found() -> None:
     _, planned = plans("SELECT owner FROM account WHERE id = (SELECT max(cents)::int FROM account)")
     assert not any(isinstance(item, logical.Filter) for item in walk.walk(planned))
