@@ -55,13 +55,19 @@ def test_a_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch
 @soak
 @pytest.mark.timeout(600)
 def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
-    with LocalCluster.make(tmp_path / "cluster") as cluster:
+    cluster, names = LocalCluster.make(tmp_path / "cluster"), ["n1", "n2", "n3"]
+    try:
+        for name in names:
+            cluster.start(name)
+        cluster.wait_until_ready(names, 240)
         run(cluster.node("n1").dsn, "CREATE TABLE t AS SELECT 1")
         boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
         cluster.kill("n2")
         cluster.wait_until_ready(["n1"], 240)
         run(cluster.node("n1").dsn, "INSERT INTO t VALUES (2)")
         cluster.kill("n3")
+    finally:
+        cluster.stop()
     file = cluster.directory / "n3/boreal.toml"
     file.write_text(f"generation = 2\n{file.read_text()}")
     assert "take a backup" in boreal("member", "recover", "--yes", "--config", file)
