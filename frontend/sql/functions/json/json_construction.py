@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import chain
 from json.encoder import encode_basestring
 from typing import Any
 
@@ -369,6 +370,7 @@ class JsonObject:
     def result(self) -> str | None:
         if not self.any:
             return None
+        check_value_size(sum(map(len, chain.from_iterable(self.members))))  # before duplicate keys are removed
         return _jsonb_object_text(self.members) if self.binary else "{ " + _json_members_text(self.members) + " }"
 
 
