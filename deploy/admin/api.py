@@ -318,12 +318,12 @@ def keep_awake(directory: Path) -> Iterator[None]:
             except OSError as refusal:
                 raise ControlError(str(refusal)) from refusal
         elif system.IS_LINUX and cluster.parent.name == "clusters" and (service / SERVICE_SOCKET_NAME).exists():
-            if not cluster.exists():
+            with system.short_path(service / SERVICE_SOCKET_NAME) as path:
+                is_running = not connection.connect_ex(path)
+            if is_running and not cluster.exists():
                 error = ControlError(f"{service} has no files of a cluster {cluster.name}")
                 error.next_step = "Check the ID. In a fleet, `boreal fleet status ID` shows the cluster's hosts."
                 raise error
-            with system.short_path(service / SERVICE_SOCKET_NAME) as path:
-                is_running = not connection.connect_ex(path)
             if is_running:
                 connection.settimeout(CHECKPOINT_SECONDS_MAX)
                 connection.sendall(os.fsencode(cluster.name) + b"\n")

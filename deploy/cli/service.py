@@ -78,7 +78,7 @@ def _lines(response: Response, prefix: str = "") -> Iterator[str]:
 def _find_client(data: Path | None, region: str | None, name: str) -> ServiceClient:
     from deploy.service.client import ServiceClient, region_of
 
-    return ServiceClient.find(data).in_region(region or region_of(name))
+    return ServiceClient.find(data).in_region(region_of(name) or region)
 
 
 def _verb(

@@ -124,7 +124,7 @@ class Relay:
             host, identifier, message = msgspec.msgpack.decode(frame, type=tuple[str, str, Client])
             try:
                 with self._counted(writer, host):
-                    await self.caught_up.wait()
+                    await asyncio.wait_for(self.caught_up.wait(), self._settings.wake_seconds_max)
                     await self._supervisor.hand_over(identifier, there, message)
                     there.close()
                     write_frame(writer, b"")

@@ -99,7 +99,7 @@ def test_existing_cluster_is_encrypted(operator: Operator, kms: Kms) -> None:
     outgrow_journal(operator, "n1")
     operator.ask("n1", "INSERT INTO marked SELECT 'mark-of-a-current-row' || n FROM generate_series(1, 100) n")
     assert [readable(host) for host in members[:2]] == [MARKS] * 2
-    assert readable(members[2])  # the witness may have reused the blocks of the deleted rows
+    assert "mark-of-a-current-row" in readable(members[2])  # the witness may have reused the blocks of the deleted rows
 
     with operator.writers("n1", "n2") as reports:
         for host in members:

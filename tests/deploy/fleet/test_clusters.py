@@ -76,7 +76,7 @@ def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:
     fleet.run(1, second, "CREATE TABLE t AS SELECT 7")
     assert "--region" in run("get-cluster", name, status=1)
     assert name in run("list-clusters", "--region", OHIO)
-    assert second["endpoint"] in run("get-cluster", second["arn"])
+    assert second["endpoint"] in run("get-cluster", second["arn"], "--region", EAST)
     assert run("sql", second["endpoint"], "--plain", "-c", "TABLE t") == "7\n"
     assert "boreal fleet status ID" in boreal("sql", "--data", fleet.data(0) / "clusters" / name / "data", status=1)
 
