@@ -139,7 +139,8 @@ class Switches:
         recent_writes: keep the newest versions of recently written keys. Every write since a known commit timestamp is
             recorded.
         row_cache: keep rows that an index or join reached. A write evicts the row, and the reader's snapshot is not
-            older than the cached version. A stateless gateway keeps every row that it reads by key.
+            older than the cached version. A stateless gateway keeps every row that it reads by key, and the empty key
+            range after ascending new keys, for as long as it knows all keys that have been written since.
         range_cache: keep the first entries of short key ranges, with the same rule for every key in the range.
         index_pages: keep key ranges of an index in pages, with the same rule for every key in the page.
         row_pages: keep short ranges of a table's rows in pages. A write is applied to its page, and the reader's

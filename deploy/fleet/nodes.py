@@ -32,6 +32,9 @@ logger = logging.getLogger(__name__)
 
 ADOPTIONS_MAX = 50
 """How many clusters of a service that joins are entered in one transaction."""
+KEYS_SECONDS_MAX = 5.0
+"""How long storing the access keys may take before the host stops taking clients."""
+
 RETIRED_SECONDS_MAX = 20.0
 RETIRE = Kind[tuple[str, int], bool]("retire")
 """Drains and stops the node with this identifier and number, so that its removal from Raft fails no transaction."""
@@ -74,7 +77,7 @@ class LocalNodes:
         lifecycle: Lifecycle,
     ) -> None:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
-        self.has_outdated_keys = False  # the latest attempt to store them has failed
+        self.has_outdated_keys = False  # the latest attempt to store them has failed or is overdue
         self._settings = settings
         self._fleet_key = settings.read_fleet_key()
         self._state = control.state
@@ -191,10 +194,13 @@ class LocalNodes:
         failure: Exception | None = None
         if self._are_keys_stale:
             self._are_keys_stale = False
+            overdue = asyncio.get_running_loop().call_later(KEYS_SECONDS_MAX, setattr, self, "has_outdated_keys", True)
             try:
                 await asyncio.to_thread(AccessKeys(self._keys.path).merge, list(self._state.keys.values()))
             except EXPECTED as error:
                 self._are_keys_stale, failure = True, error
+            finally:
+                overdue.cancel()
             self.has_outdated_keys = failure is not None
         for key in sorted(self._stale, key=lambda each: each != SYSTEM):
             self._stale.remove(key)

@@ -7,6 +7,10 @@ at that snapshot forever. It is *current*, and then also true at every later sna
 that the key has not been written since; that covers a reply that arrives after an event. An event removes the entries
 of the keys that it writes. A large event does not list its keys, so no entry stays current beyond one.
 
+**Empty ranges.** Ascending keys, such as those of a sequence, would each cost a request only to learn that they are
+new. After a few such keys, the store asks in the background for the next key that exists. The keys before that one
+are absent until the feed writes them.
+
 Hot path: `RemoteStore.get`.
 """
 
@@ -15,9 +19,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, cast
 from weakref import WeakSet
 
 from journal.event import Event
@@ -68,12 +73,34 @@ PREFETCHED_ROWS = 16
 PREFETCHED_BYTES_MAX = 8 << 20
 """The memory for the first replies of scans that have been prefetched. The oldest are dropped."""
 
+ASCENDING_KEYS = 4
+"""How many absent keys in ascending order make the store look for an empty range. Random keys do so once in 24."""
+
+PREFIXES_MAX = 1000
+"""The number of tables and indexes whose `_Absent` is kept. The oldest is dropped."""
+
 _ScanKey = tuple[bytes, bytes, int, bool]  # (low, high, snapshot, is reverse)
 
 _ENTRY_BYTES = 260  # Python's memory overhead
 _TOO_LARGE = -1, False, None
 """The entry of a key whose value is not cached, which tells a statement that running again would not help."""
 _UNKNOWN: Any = object()
+
+
+@dataclass(slots=True)
+class _Absent:
+    """What is known about the absent keys of one table or index.
+
+    Attributes:
+        last, count: The key that was last found absent, and the length of the ascending series that it ends.
+        low, high, snapshot: No key with low <= key < high exists at this snapshot.
+    """
+
+    last: bytes = b""
+    count: int = 0
+    low: bytes = b""
+    high: bytes = b""
+    snapshot: int = 0
 
 
 class RemoteStore(SystemStore):
@@ -100,6 +127,7 @@ class RemoteStore(SystemStore):
         self._frontier_ts = commit_ts
         self._written = RecentVersions(commit_ts)
         self._rows: OrderedDict[bytes, tuple[int, bool, bytes | None]] = OrderedDict()  # (snapshot, is current, value)
+        self._absent: dict[bytes, _Absent] = {}  # by key prefix
         self._large_event_ts = 0
         self._room_bytes = max(cache_bytes, CACHE_BYTES_MIN)
         self._begun: OrderedDict[_ScanKey, Request] = OrderedDict()
@@ -145,6 +173,9 @@ class RemoteStore(SystemStore):
         version = written.young.get(key) or written.older.get(key)
         if version is not None and version[0] <= snapshot:
             return version[1] or None
+        absent = None if version else self._absent.get(key[: encoding.PREFIX_LENGTH])
+        if absent and absent.low <= key < absent.high and written.known_since <= absent.snapshot <= snapshot:
+            return None
         if key >= END_KEY:
             return None
         self.misses_count += 1
@@ -186,7 +217,7 @@ class RemoteStore(SystemStore):
             waiting.require_waiting()
         self._turn += 1
         request = Request(GET, GetRequest(snapshot, [key]), key, self._turn)
-        request.callbacks.append(partial(self._keep_reply, request))
+        request.callbacks.append(partial(self._keep_single, request))
         waiting.wait(self.router.send(request))
         values: list[bytes | None] = request.result
         return values[0]
@@ -197,6 +228,24 @@ class RemoteStore(SystemStore):
         if request.error is None:
             body: Any = request.body
             self._keep(body.snapshot, body.keys, request.result)
+
+    def _keep_single(self, request: Request) -> None:
+        """Keep the reply for one key. If it ends a series of ascending absent keys, ask for the next existing key."""
+        self._keep_reply(request)
+        if request.error is not None or request.result[0] is not None or not ENABLED.row_cache:
+            return
+        key, prefix = request.key, request.key[: encoding.PREFIX_LENGTH]
+        if (absent := self._absent.get(prefix)) is None:
+            if len(self._absent) >= PREFIXES_MAX:
+                del self._absent[next(iter(self._absent))]
+            absent = self._absent[prefix] = _Absent()
+        absent.last, absent.count = key, absent.count + 1 if key > absent.last else 1
+        if absent.count >= ASCENDING_KEYS:
+            absent.count, asked = 0, cast(GetRequest, request.body)
+            body = ScanRequest(asked.snapshot, key, encoding.successor(prefix), 1, bytes_max=VALUE_BYTES_MAX)
+            scan = Request(SCAN, body, key, request.turn)
+            scan.callbacks.append(partial(_keep_empty_range, absent, scan))
+            self.router.send(scan)
 
     def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """Return the values of the leading `keys` that are cached."""
@@ -403,6 +452,13 @@ class RemoteStore(SystemStore):
                 asked.append((self.router.send(Request(kind, body, body.key, self._turn)), body, end))
         replies.sort(key=lambda each: each.high, reverse=True)
         return sorted(replies, key=lambda each: each.low)
+
+
+def _keep_empty_range(absent: _Absent, scan: Request) -> None:
+    if scan.error is None:
+        reply: ScanReply = scan.result
+        absent.low, absent.high = scan.key, reply.pairs[0][0] if reply.pairs else reply.resume
+        absent.snapshot = cast(ScanRequest, scan.body).snapshot
 
 
 def _scan_bytes(request: Request) -> int:

@@ -44,6 +44,9 @@ KEPT_SOURCE_MAX = 16 << 10
 use it.
 """
 
+_ROW_ERRORS = ("0A", "2", "3", "42", "54", "P0")
+"""The SQLSTATE classes of errors that a row's values can cause, unlike conflicts, interruptions and failures."""
+
 
 class Binding(NamedTuple):
     """How generated code accesses a value: a Python expression that is cheap to repeat, and whether it can be None.
@@ -280,14 +283,15 @@ class Function:
             self.yield_point()
 
     def defer_errors(self, condition: str = "out") -> None:
-        """Wrap the body so that it yields the rows computed before a data error, and only then raises.
+        """Wrap the body so that it yields the rows computed before one of `_ROW_ERRORS`, and only then raises.
 
-        A LIMIT or FETCH may never request the failing row. PL/pgSQL's errors (class P0) count as data errors.
+        A LIMIT or FETCH may never request the failing row. The statement then goes on, so whatever is shared between
+        its functions must not take the failed work for complete (`CteRows`).
         """
         if self.kind == "rows":
             self.wrap_in_try(
                 f"except {self.module.bind(SqlError, 'SqlError')} as error:",
-                f"    if {condition} and error.sqlstate.startswith(('2', 'P0')):",
+                f"    if {condition} and error.sqlstate.startswith({_ROW_ERRORS}):",
                 "        yield out",
                 "    raise",
             )

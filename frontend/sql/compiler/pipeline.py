@@ -208,11 +208,18 @@ class Pipeline:
         function = Function(self.module, name, parameters, kind)
         pipe = Pipeline(self.plans, function)
         is_modifying = isinstance(nodes, logical.CteDefinition) and nodes.modifies  # It always runs to completion.
-        function.has_effects = kind == "rows" and not is_modifying and walk.has_effects(nodes)
+        function.has_effects = kind == "rows" and not is_modifying and self.has_effects(nodes)
         result = build(pipe, inner)
         function.defer_errors()
         function.finish(result)
         return name, [scope[identity].code for identity in outer]
+
+    def has_effects(self, nodes: object) -> bool:
+        """Check whether computing a row has side effects, in the tree itself or in a WITH query that it reads."""
+        queries = self.plans.with_effects
+        return walk.has_effects(nodes) or bool(
+            queries and any(isinstance(item, logical.CteScan) and item.cte in queries for item in walk.walk(nodes))
+        )
 
     def rows_function(self, hint: str, nodes: object, scope: Scope, build: Callable[[Pipeline, Scope], None]) -> str:
         """Generate a function that yields batches of rows, and return the source of its call.

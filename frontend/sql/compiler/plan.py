@@ -289,6 +289,7 @@ class PlanCompiler:
         self.tables: dict[int, int] = {}  # Frame slot of each WITH query's `CteRows`, by query id.
         self.recursing: set[int] = set()  # Queries whose recursive term is being emitted. Their slots hold a list.
         self.modifying: set[int] = set()  # Ids of the data-modifying WITH queries.
+        self.with_effects: set[int] = set()  # Ids of the other WITH queries whose rows must not be computed ahead.
         self.reads = False
         self.changes_settings = False  # If True, stable functions may change value during the statement.
         self.modifies_once = True  # The statement has at most one INSERT, UPDATE, DELETE or MERGE.

@@ -363,6 +363,8 @@ def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Neede
         scope[cte.id] = _new_version(pipe)
         if cte.modifies:
             pipe.plans.modifying.add(cte.id)
+        elif pipe.has_effects(cte):
+            pipe.plans.with_effects.add(cte.id)
     joined = _in_from(node.body)
     for cte in reversed(node.ctes):
         if cte.id in joined:

@@ -2,14 +2,19 @@
 
 As in PostgreSQL, the query runs once, and only as far as a scan reads. A LIMIT therefore ends an infinite recursion,
 and rows that are never fetched are not locked. Rows are kept for the other scans, and spill to disk beyond `work_mem`.
+
+An error does not always end the statement: it may arise in a row that was computed ahead and is never requested
+(`Function.defer_errors`). The query then has no end, and every scan that reads past its cached rows gets that error.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from copy import copy
 from itertools import islice
 from typing import Any
 
+from frontend.errors import SqlError
 from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from storage.waiting import require_stack
@@ -26,7 +31,7 @@ class CteRows:
         arguments: Values of the outer columns that the query references.
     """
 
-    __slots__ = ("_account", "_arguments", "_function", "_rows", "_source")
+    __slots__ = ("_account", "_arguments", "_error", "_function", "_rows", "_source")
 
     def __init__(self, function: Callable[..., Any], account: int, *arguments: Any) -> None:
         self._function: Callable[..., Any] | None = function  # None once the rows are complete
@@ -34,6 +39,7 @@ class CteRows:
         self._arguments = arguments
         self._source: Iterator[Any] | None = None
         self._rows: list[Any] = []
+        self._error: SqlError | None = None
 
     def all(self, state: ExecutionState) -> list[Any]:
         """Return all rows of the WITH query, running it on the first call.
@@ -84,9 +90,15 @@ class CteRows:
         """Cache and return the query's next batch, or return its next signal. Call with `yield from`."""
         assert self._function is not None
         require_stack()
+        if self._error is not None:
+            raise copy(self._error)
         if self._source is None:
             self._source = self._function(state, *self._arguments)
-        batch = next(self._source, None)
+        try:
+            batch = next(self._source, None)
+        except SqlError as error:
+            self._error = copy(error)  # without its traceback, which would be a reference cycle
+            raise
         if batch is None:
             self._function = self._source = None
             return []

@@ -35,3 +35,13 @@ CREATE VIEW made AS SELECT json_object('a': 1, 'b': id ABSENT ON NULL WITH UNIQU
 SELECT * FROM made;
 DROP VIEW made;
 DROP TABLE doc;
+
+-- JSON_ARRAY of a query whose column is an array
+SELECT json_array(SELECT ARRAY[1, NULL] RETURNING jsonb)::text;
+SELECT json_array(SELECT ARRAY[false, true] FROM generate_series(1, 2) RETURNING jsonb)::text;
+SELECT json_array(SELECT ARRAY[['a'], ['b']] RETURNING jsonb)::text;
+SELECT json_array(SELECT ARRAY['{"a": 1}'::jsonb] RETURNING jsonb)::text;
+SELECT json_array(SELECT ARRAY[1.50, 2])::jsonb;
+CREATE TABLE json_array_rows AS SELECT 1 AS a;
+SELECT json_array(SELECT r FROM json_array_rows r RETURNING jsonb)::text;
+SELECT json_array(SELECT ARRAY[r] FROM json_array_rows r RETURNING jsonb)::text;

@@ -76,6 +76,21 @@ def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -
         refused("UnrecognizedClientException", "", dsql.create_cluster, multiRegionProperties={"witnessRegion": WEST})
 
 
+@soak
+def test_a_host_whose_write_of_the_keys_hangs_takes_no_clients(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as closing:
+        key = fleet.services[0].new_key()
+        until(lambda: fleet.services[1].keys.find(key.id))
+        cluster = fleet.client().create_cluster()
+        fleet.run(1, cluster, "SELECT")
+        closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        boreal("access-key", "revoke", key.id, "--data", fleet.data(0))
+        until(lambda: fleet.status().problems)
+        with pytest.raises(psycopg.OperationalError):
+            fleet.connect(1, cluster, key=key).close()
+
+
 def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path) -> None:
     settings, name = ServiceSettings(data_directory=str(tmp_path)), "a" * 26
     settings.fleet_key_file.write_text("00" * 32)

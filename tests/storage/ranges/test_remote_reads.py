@@ -86,6 +86,33 @@ def test_a_prefetch_leaves_out_long_rows(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("patient")
+def test_ascending_new_keys_are_checked_without_requests(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        early, insert = cluster.view.snapshot, int(WriteKind.INSERT)
+        cluster.commit([(key(800), b"deleted", insert)])
+        inserted = cluster.view.snapshot
+        cluster.commit([(key(800), b"", int(WriteKind.DELETE)), (key(900), b"bound", insert)], more=True)
+        cluster.commit([], part=1)
+        for number in range(500):
+            assert await get(cluster, number) is None
+            await until(lambda: not cluster.store.router._open)
+            cluster.commit([(key(number), b"new", insert)])
+        assert cluster.asked(GET.name) + cluster.asked(SCAN.name) == [remote_store.ASCENDING_KEYS, 1]
+
+        cluster.commit([(key(600), b"first", insert)])
+        first = cluster.view.snapshot
+        cluster.commit([(key(600), b"second", int(WriteKind.UPDATE))])
+        assert [await get(cluster, 600, at) for at in (early, first, NEWEST)] == [None, b"first", b"second"]
+        assert [await get(cluster, 800, inserted), await get(cluster, 900)] == [b"deleted", b"bound"]
+        cluster.commit([(key(700), b"large", insert)], more=True)
+        cluster.commit([], part=1)
+        assert await get(cluster, 700) == b"large"
+
+    with_cluster(tmp_path, test)
+
+
+@pytest.mark.usefixtures("patient")
 def test_the_feed_keeps_the_cache_right_and_answers_changed(tmp_path: Path) -> None:
     async def test(cluster: Cluster) -> None:
         cluster.place([])
@@ -117,7 +144,7 @@ def test_reads_are_spread_over_the_own_region(tmp_path: Path) -> None:
     async def test(cluster: Cluster) -> None:
         cluster.place([])
         await connect_all(cluster)
-        for number in range(10):
+        for number in reversed(range(10)):
             await get(cluster, number)
         assert cluster.asked(GET.name) == [5, 0, 5]
 

@@ -39,7 +39,7 @@ TINY = (
     (read_server, "WAIT_SECONDS", 0.01), (remote_scans, "PAGE_ROWS", 1), (remote_scans, "SEGMENTS_MAX", 3),
     (remote_store, "KEYS_PER_REQUEST", 4), (remote_store, "REQUESTS_MAX", 2), (remote_store, "CACHE_BYTES_MIN", 6000),
     (router, "TICK_SECONDS", 0.001), (router, "PATIENCE_SECONDS", 0.002), (router, "SLOW_SECONDS", 0.02),
-    (router, "LONG_PATIENCE_SECONDS", 0.002),
+    (router, "LONG_PATIENCE_SECONDS", 0.002), (remote_store, "ASCENDING_KEYS", 1), (remote_store, "PREFIXES_MAX", 2),
 )  # fmt: skip
 
 

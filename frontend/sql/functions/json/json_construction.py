@@ -89,7 +89,9 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
 def to_jsonb_text(value: Any, oid: int, context: Context) -> str:
     """Convert a value of type `oid` to jsonb text. Raise 54001 if it is nested too deeply to be parsed again."""
     text = to_json_text(value, oid, context)
-    if oid == oids.JSONB:
+    if isinstance(value, list):
+        is_canonical = False
+    elif oid == oids.JSONB:
         is_canonical = text.count("[") + text.count("{") <= _UNCHECKED_DEPTH_MAX
     elif text[0] == '"':
         is_canonical = oid != oids.JSON and oid < oids.FIRST_USER_OID  # a domain may be over json
@@ -257,7 +259,9 @@ def build_elements(
     """Implement JSON_ARRAY(query), given the query's results in `array`. Return NULL if there are none."""
     if not array:
         return None
-    return build_array((type_by_oid(types[0]).element,) * len(array), binary, absent, unique, context, *array)
+    # ARRAY(query) over an array column adds a dimension, so that its items are arrays of the same type.
+    item_type = types[0] if isinstance(array[0], list) else type_by_oid(types[0]).element
+    return build_array((item_type,) * len(array), binary, absent, unique, context, *array)
 
 
 BUILDERS: dict[str, Callable[..., str | None]] = {
