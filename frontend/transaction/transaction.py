@@ -271,8 +271,8 @@ class Transaction(Reader):
 
     # ── writing and locking ──────────────────────────────────────────────────────────────────────────────────────────
 
-    def put(self, key: bytes, value: bytes, kind: int) -> None:
-        """Buffer a write. A `value` of b"" deletes the key.
+    def put(self, key: bytes, value: bytes, kind: int, is_private: bool = False) -> None:
+        """Buffer a write. A `value` of b"" deletes the key. A key that `is_private` needs no lock (see `put_new`).
 
         Raises:
             SqlError: 54000 if the transaction size limit is exceeded; 25006 if the transaction is read-only.
@@ -280,7 +280,7 @@ class Transaction(Reader):
         """
         if self.read_only and key < TEMPORARY_KEYS:
             raise SqlError("25006", "cannot execute a data-modifying statement in a read-only transaction")
-        if self.takes_locks and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
+        if self.takes_locks and not is_private and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
             lock_manager = self.lock_manager
             assert lock_manager is not None
             if key in lock_manager.shares or lock_manager.is_remote:

@@ -3,6 +3,7 @@
     python -m loadtest.scale storage      more data than one storage node's file system holds; then a new node (1 min)
     python -m loadtest.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
     python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
+    python -m loadtest.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
 
 Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
 """
@@ -12,7 +13,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, storage, throughput
+from loadtest.scale import bulk, inserts, storage, throughput
 
 
 def main() -> None:
@@ -34,6 +35,9 @@ def main() -> None:
     command = commands.add_parser("copy", help="the cost of a bulk load, by process")
     command.add_argument("--rows", type=int, default=1_000_000)
     command.set_defaults(run=lambda given: bulk.run(given.rows))
+    command = commands.add_parser("inserts", help="the cost of single-row INSERTs through a gateway")
+    command.add_argument("--rows", type=int, default=10_000)
+    command.set_defaults(run=lambda given: inserts.run(given.rows))
     given = parser.parse_args()
     sys.exit(0 if given.run(given) else 1)
 

@@ -384,6 +384,18 @@ def test_new_tables_of_different_nodes_do_not_conflict(sessions: Sessions) -> No
         session.execute(f"INSERT INTO new_{number} DEFAULT VALUES; COMMIT")
 
 
+def test_rows_without_a_primary_key_still_wait_for_their_unique_keys(sessions: Sessions) -> None:
+    first, second = sessions.all[1:3]
+    first.execute("CREATE TABLE keyless (early int UNIQUE, late int UNIQUE DEFERRABLE)")
+    first.execute("BEGIN; INSERT INTO keyless VALUES (1, 1)")
+    second.execute("SET lock_timeout = '100ms'")
+    for values in ("1, 2", "2, 1"):
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            second.execute(f"INSERT INTO keyless VALUES ({values})")
+    second.execute("RESET lock_timeout; INSERT INTO keyless VALUES (2, 2)")
+    first.execute("COMMIT")
+
+
 def test_temporary_tables_of_different_nodes_share_no_locks(sessions: Sessions) -> None:
     for session in sessions.all:
         session.execute("SET lock_timeout = '10s'; CREATE TEMP TABLE own (id int PRIMARY KEY)")

@@ -11,7 +11,7 @@ import subprocess
 import psycopg
 import pytest
 
-from loadtest.scale import storage, throughput
+from loadtest.scale import inserts, storage, throughput
 from loadtest.scale.cluster import cluster
 from tests.soak import soak
 
@@ -48,3 +48,7 @@ def test_a_transaction_that_fits_on_no_replica_is_refused() -> None:
 @pytest.mark.skipif(os.geteuid() != 0, reason="cgroups need root")
 def test_the_throughput_benchmark_runs() -> None:
     assert throughput.run([1], quota=0.25, clients=4, seconds=3)
+
+
+def test_the_insert_benchmark_runs() -> None:
+    assert inserts.run(rows=200)

@@ -655,8 +655,10 @@ def _unless_written(
     """
     function = pipe.function
     function.line(f"{key} = {row[node.key_id].code}")
-    present = f"{key} is not None and " if row[node.key_id].nullable else ""
-    with function.block(f"if {present}not {_is_written(pipe, node, key)}:"):
+    tests = [f"{key} is not None"] if row[node.key_id].nullable else []
+    if (is_written := _is_written(pipe, node, key)) != "False":
+        tests.append(f"not {is_written}")
+    with function.only_if(" and ".join(tests)):
         function.line(f"{old} = {row[node.row_id].code}")
         yield
 

@@ -574,7 +574,8 @@ class _WriterSource:
                 function.line("suffix = key[6:]")
             puts = [(bound, *self._check_entry(function, bound)) for bound in self.writer.secondary]
             self._exclude(function, self.writer.secondary, "row, context")
-            function.line(f"transaction.put(key, {encode}(row), {INSERT})")
+            is_private = "" if self.table.row_key else ", True"  # No other transaction has the new row id.
+            function.line(f"transaction.put(key, {encode}(row), {INSERT}{is_private})")
             for bound, entry, kind in puts:
                 with nullcontext() if bound.predicate is None else function.block(f"if {entry} is not None:"):
                     function.line(f"transaction.put({entry}, suffix, {kind})")

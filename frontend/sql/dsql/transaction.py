@@ -81,9 +81,9 @@ class StrictTransaction(Transaction):
             self._check_age()
         super().depend(relations)
 
-    def put(self, key: bytes, value: bytes, kind: int) -> None:
+    def put(self, key: bytes, value: bytes, kind: int, is_private: bool = False) -> None:
         self._check_write(key, value, kind)
-        super().put(key, value, kind)
+        super().put(key, value, kind, is_private)
 
     def put_new(self, entries: dict[bytes, Write], *, is_private: bool = False) -> None:
         for key, (value, kind) in entries.items():
