@@ -51,6 +51,7 @@ _ERROR_NAMES: dict[str, list[str]] = json.loads((ROOT / "frontend/builtin/condit
 CONDITIONS = {
     **{state: name for name, states in _ERROR_NAMES.items() for state in states},
     "00000": "successful_completion (of a NOTICE)",
+    "25P04": "transaction_timeout",
     "XX000": "internal_error (a bug: please report it)",
 }
 """PostgreSQL's condition names (Appendix A of its manual) of the SQLSTATEs that Boreal uses."""
@@ -170,9 +171,9 @@ These parameters are accepted but have no effect in Boreal:
 
 {_table(("parameter", "default", "values", "why"), [_parameter(each) for each in HARMLESS])}
 
-For every other PostgreSQL 16 parameter, `SHOW` returns the value that describes Boreal's behavior, and `SET` fails with
-`0A000` (or with `55P02` where PostgreSQL also rejects it). Applications may define their own parameters with a dot in
-the name, except for the reserved prefix `boreal.`.
+A value that PostgreSQL accepts but that is not listed fails with `0A000`. For PostgreSQL 16's server parameters, `SHOW`
+returns the value that describes Boreal's behavior, and `SET` fails with `55P02`. Applications may define their own
+parameters with a dot in the name, except for the reserved prefix `boreal.`.
 """
 
 

@@ -3,8 +3,9 @@
 Every built-in parameter is of one of three kinds:
 
     EFFECTIVE     Boreal acts on it. Its parser normalizes the value or rejects it (22023).
-    HARMLESS      Accepted and ignored, because Boreal lacks what it tunes. Its description says why.
-    all others    From PostgreSQL's list (builtin/pg_settings.json). SHOW gives Boreal's value, and SET fails.
+    HARMLESS      Accepted and ignored, because Boreal lacks what it tunes. Its description says why. Values that would
+                  change a result are refused (0A000).
+    all others    PostgreSQL's server parameters (builtin/pg_settings.json). SHOW gives Boreal's value, and SET fails.
 
 Custom parameters (`myapp.user_id`) are accepted as in PostgreSQL, except under the reserved prefix `boreal`. Values are
 transactional: ROLLBACK undoes SET, SET LOCAL ends with the transaction, and both respect savepoints. `Settings`
@@ -55,7 +56,7 @@ class Definition:
         default: The default value, as SHOW prints it.
         parse: Normalizes a value given to SET, or raises SqlError.
         reported: True if changes are sent to the client as ParameterStatus.
-        unit: PostgreSQL's unit for an integer given without one ("ms", "kB" or "").
+        unit: PostgreSQL's unit for an integer given without one (such as "ms" or "kB"), or "".
         minimum, maximum: Bounds of an integer parameter. PostgreSQL's bounds apply if these are omitted.
         effect: Description of the parameter's effect in Boreal, or "" for read-only parameters.
     """
@@ -115,6 +116,13 @@ def kilobytes(value: str) -> int | None:
 
 def _amount(value: str, definition: Definition) -> int:
     """Parse an integer with an optional unit and convert it to the parameter's unit."""
+    amount = round(_number(value, definition))
+    if abs(amount) > INT4_MAX:
+        raise _invalid(definition, value, "Value exceeds integer range.")
+    return amount
+
+
+def _number(value: str, definition: Definition, *, has_octal: bool = True) -> float:
     text = value.strip()
     found = _NUMBER.match(text)
     if found is None:
@@ -122,17 +130,16 @@ def _amount(value: str, definition: Definition) -> int:
     number, suffix = found[0], text[found.end() :].strip()
     units = _UNITS.get(definition.unit, {})
     if suffix and suffix not in units:
-        sizes = '"B", "kB", "MB", "GB", and "TB"'
-        valid = {"ms": '"us", "ms", "s", "min", "h", and "d"', "kB": sizes, "8kB": sizes}.get(definition.unit)
-        raise _invalid(definition, value, f"Valid units for this parameter are {valid}." if valid else None)
+        valid = '"us", "ms", "s", "min", "h", and "d"' if "ms" in units else '"B", "kB", "MB", "GB", and "TB"'
+        raise _invalid(definition, value, f"Valid units for this parameter are {valid}." if units else None)
     bare = number.lstrip("+-").lower()
-    base = 16 if bare.startswith("0x") else 8 if len(bare) > 1 and bare[0] == "0" and bare.isdigit() else 0
+    base = 16 if bare.startswith("0x") else 8 if has_octal and bare[0] == "0" and bare.isdigit() else 0
     try:
-        amount = round(float(int(number, base) if base else number) * (units[suffix] if suffix else 1))
+        amount = float(int(number, base) if base else number) * (units[suffix] if suffix else 1)
     except (ValueError, OverflowError):
         raise _invalid(definition, value) from None
-    if abs(amount) > INT4_MAX:
-        raise _invalid(definition, value, "Value exceeds integer range.")
+    if not math.isfinite(amount):
+        raise _invalid(definition, value)
     return amount
 
 
@@ -168,7 +175,7 @@ def without_unit(shown: str, unit: str | None) -> str:
     number = shown.rstrip(string.ascii_letters)
     if not unit or number == shown:
         return shown
-    return str(round(int(number) * _UNITS[unit][shown[len(number) :]]))
+    return f"{int(number) * _UNITS[unit][shown[len(number) :]]:.12g}"
 
 
 def _socket_option(value: str, definition: Definition) -> str:
@@ -178,19 +185,16 @@ def _socket_option(value: str, definition: Definition) -> str:
 
 
 def _real(value: str, definition: Definition) -> str:
-    try:
-        amount = float(value)
-    except ValueError:
-        raise _invalid(definition, value) from None
-    if not math.isfinite(amount):
-        raise _invalid(definition, value)
+    amount, unit = _number(value, definition, has_octal=False), definition.unit and f" {definition.unit}"
     facts = postgresql_setting_row(definition.name.lower())
     if facts is not None and not float(facts["min_val"]) <= amount <= float(facts["max_val"]):
         raise SqlError(
             "22023",
-            f'{amount:g} is outside the valid range for parameter "{definition.name}" '
+            f'{amount:g}{unit} is outside the valid range for parameter "{definition.name}" '
             f"({float(facts['min_val']):g} .. {float(facts['max_val']):g})",
         )
+    if definition.unit == "ms" and amount > 0:
+        return with_unit(round(amount * 1000), "us")
     return format(amount, "g")
 
 
@@ -222,12 +226,19 @@ def _boolean_or_choice(value: str, definition: Definition) -> str:
 _SWITCHES = {"true": "on", "yes": "on", "1": "on", "false": "off", "no": "off", "0": "off"}
 
 
-def _fixed_boolean(value: str, definition: Definition) -> str:
-    """Parse a boolean that supports only its default value. Raise 0A000 for the other value."""
-    result = _boolean(value, definition)
-    if result != definition.default:
+_PARSERS: dict[str, Parser] = {"bool": _boolean, "integer": _integer, "real": _real, "enum": _choice, "string": _string}
+"""By PostgreSQL's name for the type of a parameter."""
+
+
+def _only_default(value: str, definition: Definition) -> str:
+    """Parse one of PostgreSQL's parameters that supports only its default value. Raise 0A000 for any other."""
+    kind = _postgresql_settings()[definition.name.lower()]["vartype"]
+    result = _PARSERS[kind](value, definition)
+    if result.lower() == definition.default.lower():
+        return definition.default
+    if kind == "bool":
         raise unsupported(f'turning parameter "{definition.name}" {result}')
-    return result
+    raise unsupported(f'the value "{value}" of parameter "{definition.name}"')
 
 
 def _without_oids(value: str, definition: Definition) -> str:
@@ -507,6 +518,9 @@ EFFECTIVE: tuple[Definition, ...] = (
         values=("postgres", "postgres_verbose", "sql_standard", "iso_8601"),
     ),
     Definition("lock_timeout", "0", _integer, "Ends a statement that waits longer for another transaction.", unit="ms"),
+    Definition("log_lock_waits", "off", _boolean, (
+        "Logs lock waits that exceed deadlock_timeout. The node setting of this name is the default."
+    )),
     Definition(
         "log_min_duration_statement", "-1", _integer, "Logs statements that take at least this long; -1 disables this.",
         unit="ms",
@@ -533,9 +547,9 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("tcp_keepalives_count", "6", _socket_option, "How many keep-alives may go unanswered."),
     Definition(
         "tcp_keepalives_idle", "60", _socket_option,
-        "Seconds of inactivity before the kernel sends a TCP keep-alive probe.",
+        "Seconds of inactivity before the kernel sends a TCP keep-alive probe.", unit="s",
     ),
-    Definition("tcp_keepalives_interval", "10", _socket_option, "Seconds between TCP keep-alive probes."),
+    Definition("tcp_keepalives_interval", "10", _socket_option, "Seconds between TCP keep-alive probes.", unit="s"),
     Definition(
         "tcp_user_timeout", "0", _socket_option,
         "Milliseconds that data may go without acknowledgement; 0: the system's limit.", unit="ms",
@@ -550,6 +564,10 @@ EFFECTIVE: tuple[Definition, ...] = (
         values=ISOLATION_LEVELS,
     ),
     Definition("transaction_read_only", "off", _boolean, "The current transaction is read-only."),
+    Definition(
+        "transaction_timeout", "0", _integer, "Ends a session whose transaction takes longer, as in PostgreSQL 17.",
+        unit="ms",
+    ),
     Definition(
         "wal_sender_timeout", "1min", _integer,
         "Ends a replication connection whose client is inactive for this long; 0 disables this.", unit="ms",
@@ -567,6 +585,9 @@ OF_CONNECTION = (
 """The parameters that are passed to `frontend.wire.session_contract.Connection.tune`."""
 
 _PLANNER = "The planner ignores this setting; query results do not depend on it."
+_NO_VACUUM = "There is no vacuum."
+_C_LOCALES = ("C", "POSIX", "C.UTF-8", "C.utf8", "")
+_ENGLISH_LOCALES = (*_C_LOCALES, "en_US.UTF-8", "en_US.utf8")
 _EXACT = "A search for the nearest vectors is always exact."
 _STRONGER = "Every commit is durable before it is acknowledged, regardless of this setting."
 
@@ -609,23 +630,30 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("ivfflat.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order")),
     Definition("ivfflat.max_probes", str(2**15), _integer, _EXACT, minimum=1, maximum=32768),
     Definition("ivfflat.probes", "1", _integer, _EXACT, minimum=1, maximum=32768),
-    Definition("vacuum_cost_delay", "0", _real, "There is no vacuum."),
-    Definition("standard_conforming_strings", "on", _fixed_boolean, "Always on.", True, values=("on",)),
+    Definition("vacuum_cost_delay", "0", _real, _NO_VACUUM, unit="ms"),
+    Definition("default_toast_compression", "pglz", _choice, "RocksDB compresses all data.", values=("pglz", "lz4")),
+    Definition("max_stack_depth", "2MB", _integer, "The depth of recursion has a fixed limit.", unit="kB"),
+    Definition(
+        "output_plugin_libraries", "pgoutput, test_decoding", _choice, "No other plug-in can be loaded.",
+        values=("pgoutput, test_decoding",),
+    ),
+    Definition("timezone_abbreviations", "Default", _only_default, "There is one set.", values=("Default",)),
+    Definition("standard_conforming_strings", "on", _only_default, "Always on.", True, values=("on",)),
     Definition("default_with_oids", "off", _without_oids, "Tables have no OIDs."),
-    Definition("array_nulls", "on", _fixed_boolean, "Always on.", values=("on",)),
+    Definition("array_nulls", "on", _only_default, "Always on.", values=("on",)),
     Definition("backslash_quote", "safe_encoding", _choice, "Always safe_encoding.", values=("safe_encoding",)),
-    Definition("quote_all_identifiers", "off", _fixed_boolean, "Identifiers are quoted where needed.", values=("off",)),
+    Definition("quote_all_identifiers", "off", _only_default, "Identifiers are quoted where needed.", values=("off",)),
     Definition(
         "password_encryption", "scram-sha-256", _choice, "Passwords are always SCRAM verifiers.",
         values=("scram-sha-256",),
     ),
-    Definition("transform_null_equals", "off", _fixed_boolean, "Always off.", values=("off",)),
+    Definition("transform_null_equals", "off", _only_default, "Always off.", values=("off",)),
     Definition("log_statement", "none", _choice, "Statements are not logged.", values=("none",)),
     Definition("log_min_messages", "warning", _choice, "The node's log has its own level.", values=_LEVELS),
-    Definition("lc_messages", "C", _choice, "Messages are English.", values=("C", "en_US.UTF-8", "en_US.utf8")),
-    Definition("lc_monetary", "C", _choice, "There is one locale.", values=("C",)),
-    Definition("lc_numeric", "C", _choice, "There is one locale.", values=("C",)),
-    Definition("lc_time", "C", _choice, "There is one locale.", values=("C",)),
+    Definition("lc_messages", "C", _choice, "Messages are English.", values=_ENGLISH_LOCALES),
+    Definition("lc_monetary", "C", _choice, "These locales have the same formats.", values=_C_LOCALES),
+    Definition("lc_numeric", "C", _choice, "These locales have the same formats.", values=_ENGLISH_LOCALES),
+    Definition("lc_time", "C", _choice, "These locales have the same formats.", values=_ENGLISH_LOCALES),
 )  # fmt: skip
 
 _FACTS = {
@@ -685,21 +713,53 @@ def postgresql_setting_row(lowered: str) -> dict[str, Any] | None:
     return _postgresql_settings().get(lowered)
 
 
-def _planner_settings() -> Iterator[Definition]:
-    """Yield PostgreSQL's planner parameters, which are validated as in PostgreSQL but have no effect."""
-    named = {definition.name for definition in _WITHOUT_EFFECT}
-    parsers = {"bool": _boolean, "integer": _integer, "real": _real, "enum": _choice}
+SESSION_CONTEXTS = ("user", "superuser", "backend", "superuser-backend")
+"""The values of `pg_settings.context` whose parameters a session can set, the last two only when it connects."""
+
+_REASONS = {
+    ("vacuum_",): _NO_VACUUM,
+    ("wal_", "commit_"): "The journal takes the place of the WAL, and groups commits by itself.",
+    ("jit_",): "Plans are always compiled, to Python.",
+    ("log_", "debug_", "trace_", "backtrace_", "post_auth_"): "Boreal has no such log or debugging aid.",
+    ("backend_flush_", "effective_io_", "maintenance_io_"): "RocksDB schedules all reads and writes of tables.",
+    ("ignore_", "zero_damaged_"): "Damaged data is rebuilt from the journal, and never ignored.",
+    ("track_io_", "track_wal_", "track_functions", "compute_query_id"): "The statistics views have no such detail.",
+    ("stats_fetch_",): "The statistics views always show current values.",
+    ("parallel_",): "No statement runs in parallel.",
+    ("logical_decoding_",): "Only committed transactions are decoded.",
+    ("dynamic_library_",): "No library is loaded.",
+    ("lo_",): "There are no large objects.",
+    ("xml",): "There is no xml type.",
+    ("update_process_title",): "Sessions have no processes of their own.",
+}
+"""Why the parameters whose names begin in these ways have no effect."""
+
+
+def _remaining_settings() -> Iterator[Definition]:
+    """Yield PostgreSQL's other session parameters. One without a reason to be ignored accepts only its default."""
+    named = {definition.name for definition in (*EFFECTIVE, *_WITHOUT_EFFECT)}
     for row in _postgresql_settings().values():
-        if row["category"].startswith("Query Tuning") and row["name"] not in named:
-            unit, default = row["unit"] or "", row["boot_val"]
-            if unit:
-                default = with_unit(int(default), unit)
-            yield Definition(
-                row["name"], default, parsers[row["vartype"]], _PLANNER, unit=unit, values=tuple(row["enumvals"] or ())
-            )
+        name, unit, default, values = (
+            row["name"],
+            row["unit"] or "",
+            row["boot_val"] or "",
+            tuple(row["enumvals"] or ()),
+        )
+        if name in named or row["context"] not in SESSION_CONTEXTS:
+            continue
+        if unit:
+            default = with_unit(int(default), unit)
+        reason = next((why for starts, why in _REASONS.items() if name.startswith(starts)), "")
+        if row["category"].startswith("Query Tuning"):
+            reason = _PLANNER
+        if reason:
+            parse = _boolean_or_choice if "on" in values else _PARSERS[row["vartype"]]
+            yield Definition(name, default, parse, reason, unit=unit, values=values)
+        else:
+            yield Definition(name, default, _only_default, "Other values are not supported.", values=(default,))
 
 
-HARMLESS = (*_WITHOUT_EFFECT, *_planner_settings())
+HARMLESS = (*_WITHOUT_EFFECT, *_remaining_settings())
 
 
 def _internal(name: str, value: str) -> Definition:
@@ -843,8 +903,6 @@ class Settings:
             return value
         if not definition.settable:
             context = _postgresql_settings().get(name.lower(), {}).get("context", "")
-            if context in ("user", "superuser", "backend", "superuser-backend"):
-                raise SqlError("0A000", f'setting configuration parameter "{definition.name}" is not supported')
             when = {"postmaster": " without restarting the server", "sighup": " now"}.get(context, "")
             raise SqlError("55P02", f'parameter "{definition.name}" cannot be changed{when}')
         if definition.parse is _date_style:
@@ -856,14 +914,12 @@ class Settings:
     def set(self, name: str, value: str | None, *, local: bool = False, in_transaction: bool = False) -> str:
         """Execute SET [LOCAL] and return the new value as SHOW prints it. A `value` of None means DEFAULT."""
         lowered = name.lower()
+        if _postgresql_settings().get(lowered, {}).get("context", "").endswith("backend"):
+            raise SqlError("55P02", f'parameter "{lowered}" cannot be set after connection start')
         if value is None:
             definition = definitions().get(lowered)
-            if definition is None and lowered not in self._values:
+            if lowered not in self._values if definition is None else not definition.settable:
                 self.normalize(name, "")
-            if definition is not None and not definition.settable:
-                facts = _postgresql_settings().get(lowered)
-                if facts is None or facts["context"] in ("internal", "postmaster", "sighup"):
-                    self.normalize(name, "")
             new = self._base.get(lowered, definition.default if definition else "")
         else:
             new = self.normalize(name, value)

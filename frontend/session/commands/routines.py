@@ -416,6 +416,7 @@ class SessionRoutines:
             block.statement.begin_compound()
             block.statement.compounds[-1].restorers["ended"] = partial(_cannot_retry, "ended a transaction")
         self.context.transaction_us = postgres_now()
+        self._client.limits.time_transaction()
 
     def _roll_back(self, rollback: Callable[[], Value]) -> Value:
         """Call `rollback`, and remember the OIDs that it frees, because variables keep their values and types."""

@@ -106,6 +106,8 @@ class Session(Client):
         self._prepared = self.statements.by_name
         settings = self.settings
         settings.live.update({name: partial(str, value) for name, value in services.options.facts.items()})
+        if "log_lock_waits" in settings.live:  # The node's value is only the default.
+            settings.set_base("log_lock_waits", settings.live.pop("log_lock_waits")())
         settings.live["lc_collate"] = lambda: self.context.catalog.database.locale.collate
         settings.live["lc_ctype"] = lambda: self.context.catalog.database.locale.ctype
         settings.live["boreal.read_path"] = lambda: self.reads.path
@@ -233,7 +235,7 @@ class Session(Client):
         else:
             block.counts.committed += 1  # the statement was read-only, so there is no transaction to end
             self.meter.read_at_ends.append(self.meter.read)  # `Meter.end_transaction`, inlined
-            if self.limits.idle_ms:
+            if self.limits.watches_ends:
                 self.limits.watch()
         return reply
 
@@ -853,7 +855,7 @@ class Session(Client):
         elif block.transaction is None and not self.settings.undo:
             block.counts.committed += 1  # Hot path: `_end_statement`, inlined, as is `Meter.end_transaction`
             meter.read_at_ends.append(meter.read)
-            if self.limits.idle_ms:
+            if self.limits.watches_ends:
                 self.limits.watch()
         else:
             replies.prefix = prefix

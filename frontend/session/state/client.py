@@ -117,7 +117,7 @@ class Client:
         self.context.transaction_us = 0  # the next statement sets a new timestamp
         if self.block.temporary is not None:
             self.context.sequences.forget_dropped(self.block.newest_catalog)
-        if self.limits.idle_ms:
+        if self.limits.watches_ends:
             self.limits.watch()
 
     def _portals_of_others(self) -> Iterator[Portals]:

@@ -1,4 +1,4 @@
-"""Per-session resource limits: statement_timeout, work_mem, temporary file limits and the idle timeouts."""
+"""Per-session resource limits: statement_timeout, work_mem, temporary file limits and the timeouts that end it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ class Limits:
         work_bytes_max: Memory that a plan operator may use before it spills to disk (work_mem).
         hash_bytes_max: The same limit for hash tables.
         files: The session's temporary files.
-        idle_ms, idle_in_block_ms: Idle timeouts outside and inside a transaction block; 0 disables the timeout.
+        idle_in_block_ms: The idle timeout inside a transaction block, or 0.
+        watches_ends: Whether `watch` must be called when a transaction ends.
     """
 
     _settings: Settings
@@ -39,10 +40,13 @@ class Limits:
     files: TemporaryFiles
     work_bytes_max: int = WORK_BYTES_MAX
     hash_bytes_max: int = WORK_BYTES_MAX
-    idle_ms: int = 0
     idle_in_block_ms: int = 0
+    watches_ends: bool = False
+    _idle_ms: int = 0
+    _transaction_ms: int = 0
     _version: int = -1
     _timer: Any = None
+    _transaction_timer: Any = None
     _timeout_seconds: float = 0.0
 
     def refresh(self) -> None:
@@ -52,7 +56,11 @@ class Limits:
             self._version = settings.version
             self._timeout_seconds = settings.amount("statement_timeout") / 1000
             self.idle_in_block_ms = settings.amount("idle_in_transaction_session_timeout")
-            self.idle_ms = settings.amount("idle_session_timeout")
+            self._idle_ms = settings.amount("idle_session_timeout")
+            self._transaction_ms = settings.amount("transaction_timeout")
+            self.watches_ends = bool(self._idle_ms or self._transaction_ms)
+            if not self._transaction_ms:
+                self._stop_transaction_timer()
             self.work_bytes_max = settings.amount("work_mem") << 10
             self.hash_bytes_max = int(self.work_bytes_max * float(settings.get("hash_mem_multiplier") or 1))
             self.files.bytes_max = _bytes(settings.amount("temp_file_limit"))
@@ -62,21 +70,44 @@ class Limits:
         """Start the statement_timeout clock for a statement that runs in time slices."""
         self.refresh()
         self._tasks.deadline = perf_counter() + self._timeout_seconds if self._timeout_seconds else 0.0
+        if self._transaction_ms:
+            self.time_transaction()
+
+    def time_transaction(self) -> None:
+        """Start the transaction_timeout clock, if that is set and not running. `watch` stops it."""
+        if self._transaction_ms and self._transaction_timer is None:
+            self._transaction_timer = self._connection.loop.call_later(self._transaction_ms / 1000, self._too_long)
+
+    def _stop_transaction_timer(self) -> None:
+        if self._transaction_timer is not None:
+            self._transaction_timer.cancel()
+            self._transaction_timer = None
+
+    def _too_long(self) -> None:
+        self._transaction_timer, transaction = None, self._block.transaction
+        is_open = transaction is not None or self._block.state.in_block or self._tasks.running
+        if is_open and not (transaction is not None and transaction.proposed):  # The client must learn the outcome.
+            message = "terminating connection due to transaction timeout"
+            self._connection.terminate(SqlError("25P04", message, severity="FATAL"))
 
     def idle(self) -> None:
         """Start the idle timer after a message has been handled, if an idle timeout is set or the settings changed."""
-        if self.idle_in_block_ms or self.idle_ms or self._version != self._settings.version:
+        if self.idle_in_block_ms or self.watches_ends or self._version != self._settings.version:
             self.watch()
 
     def watch(self) -> None:
-        """Restart the idle timer, unless its setting is 0.
+        """Restart the idle timer, unless its setting is 0, and start or stop the transaction's.
 
         The setting is idle_in_transaction_session_timeout inside a transaction block, and idle_session_timeout outside.
         """
         self.refresh()
-        self.close()
+        self._stop_idle_timer()
         in_block = self._block.state.in_block
-        limit_ms = self.idle_in_block_ms if in_block else self.idle_ms
+        if in_block or self._block.transaction is not None:
+            self.time_transaction()
+        else:
+            self._stop_transaction_timer()
+        limit_ms = self.idle_in_block_ms if in_block else self._idle_ms
         if limit_ms:
             connection = self._connection
             self._timer = connection.loop.call_later(limit_ms / 1000, self._expired, connection.batches, in_block)
@@ -97,7 +128,11 @@ class Limits:
             connection.terminate(SqlError(code, f"terminating connection due to {what} timeout", severity="FATAL"))
 
     def close(self) -> None:
-        """Cancel the idle timer."""
+        """Cancel the timers."""
+        self._stop_transaction_timer()
+        self._stop_idle_timer()
+
+    def _stop_idle_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -13,7 +13,7 @@ WITH m AS (INSERT INTO parent SELECT g FROM generate_series(5, 1, -1) g RETURNIN
   SELECT (SELECT y FROM c LIMIT 1);
 SELECT * FROM parent ORDER BY id;
 
--- A WITH query that has failed in a row that nobody requested is not empty when it is read again.
+-- A WITH query that has failed in a row that was never requested is not empty when it is read again.
 CREATE VIEW allowed WITH (security_barrier) AS
   WITH denied AS MATERIALIZED (SELECT id FROM child WHERE 1 / (parent - 1) = 0)
   SELECT * FROM parent WHERE id NOT IN (SELECT id FROM denied);

@@ -17,7 +17,7 @@ import psycopg
 import pytest
 
 from frontend.errors import SqlError
-from frontend.settings.settings import EFFECTIVE, HARMLESS, Settings, definitions, split_identifiers
+from frontend.settings.settings import EFFECTIVE, HARMLESS, SESSION_CONTEXTS, Settings, definitions, split_identifiers
 from tests.oracle import Oracle
 
 Connection = psycopg.Connection[tuple[str, ...]]
@@ -142,7 +142,13 @@ DIFFERENT = {
         name: "PostgreSQL has none without pgvector" for name in definitions() if name.startswith(("hnsw.", "ivfflat."))
     },
     "escape_string_warning": "no warning either way",
-    "vacuum_cost_delay": "without unit",
+    "max_stack_depth": "PostgreSQL's bound depends on the host",
+    "output_plugin_libraries": "only PostgreSQL 16.15 and later have it",
+    "timezone_abbreviations": "PostgreSQL takes the value for a file name",
+    "vacuum_buffer_usage_limit": "PostgreSQL refuses values between 0 and 128 kB",
+    "wal_compression": "PostgreSQL shows on as pglz",
+    "wal_consistency_checking": "PostgreSQL checks the names of its resource managers",
+    "backtrace_functions": "PostgreSQL checks the names of its functions",
     "pg_stat_statements.track": "of an extension that the tests' PostgreSQL does not have",
     "work_mem": "another default and lower bound",
     "search_path": "compared below",
@@ -187,17 +193,42 @@ COMPARED = [
 def test_values(connection: Connection, name: str) -> None:
     definition = definitions()[name.lower()]
     parser = definition.parse.__name__
-    fixed = parser == "_fixed_boolean" or (parser == "_choice" and len(definition.values) == 1)
+    fixed = parser == "_only_default" or (parser == "_choice" and len(definition.values) == 1)
     wrong = []
     for text in TEXTS:
-        if (parser == "_time_zone" and text in ODD_ZONES) or (parser == "_real" and text == "0x10"):
+        if parser == "_time_zone" and text in ODD_ZONES:
             continue
         expected, ours = answer(connection, name, text), our_answer(name, text)
-        if fixed and ours[0] and not expected[0]:
-            continue  # PostgreSQL supports this value and Boreal rejects it.
+        if fixed and ((ours[0] and not expected[0]) or ours[0] == "0A000"):
+            continue  # Boreal supports only one value.
         if expected != ours:
             wrong.append((text, expected, ours))
     assert wrong == []
+
+
+def test_every_session_setting_accepts_its_default(connection: Connection) -> None:
+    rows = connection.execute(
+        "SELECT name, boot_val, coalesce(unit, '') FROM pg_settings "
+        "WHERE context = ANY (%s) AND boot_val IS NOT NULL AND name !~ '\\.'",
+        [list(SESSION_CONTEXTS)],
+    ).fetchall()
+    assert len(rows) > 180
+    for name, default, unit in rows:
+        Settings().set_base(name, default)
+        if unit not in ("", "8kB") and float(default) > 0:
+            Settings().set_base(name, default + unit)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "shown"),
+    [
+        ("tcp_keepalives_idle", "60s", "60"),
+        ("tcp_keepalives_interval", "2min", "120"),
+        ("lc_time", "C.UTF-8", "C.UTF-8"),
+    ],
+)
+def test_values_that_tools_send(name: str, text: str, shown: str) -> None:
+    assert our_answer(name, text) == ("", shown)
 
 
 def test_listed_differences_name_existing_settings() -> None:
