@@ -151,7 +151,7 @@ def _evaluated(values: Callable[[ExecutionState], Sequence[Any]], state: Executi
 
 
 def _has_parameter_rows(node: logical.Plan) -> bool:
-    return any(isinstance(item, logical.Values) and item.repeated for item in walk.walk(node))
+    return any(item.repeated for item in walk.find(node, logical.Values))
 
 
 def _with_constants(bound: logical.BoundStatement, values: Sequence[Any]) -> logical.BoundStatement:

@@ -149,15 +149,19 @@ def refuse(
 # ── inline plans ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+_NEVER_INLINE = (
+    logical.VirtualScan, logical.FunctionScan, logical.ProjectSet, logical.SetReturningCall, HashLookup, logical.Merge,
+    ColumnarScan,
+)  # fmt: skip
+
+
 def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
     """Check whether the plan touches only a few rows regardless of the data, and so needs no generator.
 
     Args:
         ignore_scans: Assume that every table scan returns only a few rows.
     """
-    for item in walk.walk(node):
-        if isinstance(item, logical.ColumnRef):  # most nodes
-            continue
+    for item in walk.find(node, (logical.Plan, logical.CteDefinition, logical.Call, logical.SetReturningCall)):
         if isinstance(item, logical.Scan):
             if ignore_scans:
                 continue
@@ -167,10 +171,7 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
         elif isinstance(item, logical.Values):
             if item.repeated or len(item.rows) > INLINE_ROWS_MAX:
                 return False
-        elif isinstance(
-            item,
-            logical.VirtualScan | logical.FunctionScan | logical.ProjectSet | logical.SetReturningCall | HashLookup,
-        ):
+        elif isinstance(item, _NEVER_INLINE):
             return False
         elif isinstance(item, logical.CteDefinition):
             if item.recursive_step is not None or (not item.modifies and walk.has_effects(item)):
@@ -179,8 +180,6 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
             implementation = registry.SCALARS.get(item.signature)
             if implementation is not None and implementation.blocking:
                 return False
-        elif isinstance(item, logical.Merge | ColumnarScan):
-            return False
         elif isinstance(item, logical.Append):
             if len(item.arms) > INLINE_ROWS_MAX and not item.is_single:
                 return False
@@ -203,14 +202,15 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
     return True
 
 
-def _changes_one_row(nodes: list[Any]) -> bool:
-    """Check whether the nodes of a plan form an UPDATE or DELETE that reads only its one target row, by key.
+def _changes_one_row(plan: logical.Plan) -> bool:
+    """Check whether a plan is an UPDATE or DELETE that reads only its one target row, by key.
 
     Such a statement cannot meet its own writes, and so needs no `StatementView`. xmin is read where it is used, which
     may be after the write.
     """
-    steps = [item for item in nodes if isinstance(item, logical.Plan)]
-    match [item for item in steps if not isinstance(item, logical.Filter | logical.Project)]:
+    if not walk.contains(plan, (logical.Update, logical.Delete)):
+        return False
+    match [item for item in walk.find(plan, logical.Plan) if not isinstance(item, (logical.Filter, logical.Project))]:
         case [logical.Update() | logical.Delete(), logical.Scan(path=AccessPath() as path) as scan]:
             return scans.finds_one_row(path) and logical.XMIN not in scan.attributes
     return False
@@ -305,12 +305,11 @@ class PlanCompiler:
         function = Function(module, "run", ["state"], "rows")
         pipe = Pipeline(self, function)
         ids = [column.id for column in statement.columns]
-        nodes = list(walk.walk(plan))
-        is_volatile = any(map(walk.is_volatile_call, nodes))
+        is_volatile = walk.is_volatile(plan)
         self.changes_settings = is_volatile and walk.changes_settings(plan)
         self.calls_routines = statement.calls_routines
-        self.modifies_once = sum([isinstance(item, _MODIFICATIONS) for item in nodes]) <= 1
-        self.writes_after_reading = ENABLED.single_row_changes and not self.calls_routines and _changes_one_row(nodes)
+        self.modifies_once = len(walk.find(plan, _MODIFICATIONS)) <= 1
+        self.writes_after_reading = ENABLED.single_row_changes and not self.calls_routines and _changes_one_row(plan)
 
         def consume(scope: Scope) -> None:
             if statement.columns:
@@ -336,7 +335,7 @@ class PlanCompiler:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction")
         dml.finish_statement(pipe)
         if self.calls_routines:
-            used = [item.table.oid for item in nodes if isinstance(item, logical.Scan | logical.WriteTarget)]
+            used = [item.table.oid for item in walk.find(plan, (logical.Scan, logical.WriteTarget))]
             tables, transaction = module.bind(frozenset(used), "tables"), function.need("transaction")
             function.preamble.append(f"{transaction}.tables_in_use += ({tables},)")
             function.wrap_in_try(f"finally: state.reader = None; {transaction}.stop_using({tables})")
@@ -375,6 +374,9 @@ class PlanCompiler:
             raise unsupported(f"plan node {type(node).__name__}")
         if not isinstance(node, _PASS_GOAL_ON):
             pipe.row_goal = None
+        if not self.instrument:
+            producer(pipe, node, scope, needed, consume)
+            return
         with self.instrumented(pipe, node, consume) as watching:
             producer(pipe, node, scope, needed, watching)
 

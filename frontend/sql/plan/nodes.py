@@ -6,7 +6,6 @@ plain one, so only the type checker enforces that nodes are immutable.
 
 import dataclasses
 from collections.abc import Callable
-from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 
 Node = TypeVar("Node")
@@ -14,12 +13,8 @@ Node = TypeVar("Node")
 NODE_CLASSES: set[type] = set()
 """Every class that was declared with `plan_node`. `walk.py` enters the instances of all of them."""
 
-
-class Summarized:
-    """The base of plans and expressions. Its slot is not a field, so comparisons ignore it and copies lack it."""
-
-    __slots__ = ("summary",)
-    summary: Any
+NOT_EVALUATED = {"evaluated": False}
+"""Metadata of a field whose expressions only describe the node, for EXPLAIN and estimates. The traversal skips it."""
 
 
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(dataclasses.field,))
@@ -30,16 +25,34 @@ def plan_node(plain: type[Node]) -> type[Node]:
     return made
 
 
-@cache
-def _copier(kind: type) -> Callable[[Any, dict[str, Any]], Any]:
-    values = "".join([f"{field.name!r}: old.{field.name}, " for field in dataclasses.fields(kind)])
-    return eval(f"lambda old, changes: kind(**{{{values}**changes}})", {"kind": kind})  # type: ignore[no-any-return]
+@plan_node
+class Summarized:
+    """The base of plans and expressions. `walk.py` sets `summary`. Comparisons ignore it, and copies lack it."""
 
+    summary: Any = dataclasses.field(default=None, init=False, repr=False, compare=False, metadata=NOT_EVALUATED)
+
+
+class _Copiers(dict[type, Callable[[Any], Any]]):
+    """For each node class, a function that copies a node."""
+
+    def __missing__(self, kind: type) -> Callable[[Any], Any]:
+        values = {each.name: f"old.{each.name}" if each.init else "None" for each in dataclasses.fields(kind)}
+        steps = "".join([f"new.{name} = {value}; " for name, value in values.items()])
+        names: dict[str, Any] = {"create": object.__new__, "kind": kind}
+        exec(f"def copy(old): new = create(kind); {steps}return new", names)
+        self[kind] = names["copy"]
+        return self[kind]
+
+
+_copiers = _Copiers()
 
 if TYPE_CHECKING:
     from dataclasses import replace as replace  # mypy checks the field names in calls of this function
 else:
 
     def replace(node: Node, /, **changes: Any) -> Node:
-        """Return a copy of a dataclass instance with some fields changed, in half the time of `dataclasses.replace`."""
-        return _copier(type(node))(node, changes)
+        """Return a copy of a node with some fields changed, several times faster than `dataclasses.replace`."""
+        copy = _copiers[type(node)](node)
+        for name, value in changes.items():
+            setattr(copy, name, value)
+        return copy

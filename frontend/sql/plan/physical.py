@@ -12,8 +12,8 @@ from dataclasses import field
 from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort, Window
-from frontend.sql.plan.nodes import plan_node
-from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
+from frontend.sql.plan.nodes import NOT_EVALUATED, plan_node
+from frontend.sql.plan.walk import expressions_of
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context

@@ -5,6 +5,7 @@ the field's annotation names only types that cannot hold a node, so new classes 
 This includes access paths and the plans of subqueries.
 
     walk(node)                 yields every node in the tree, parents first
+    find(node, kind)           returns the instances of some classes, in the same order
     map_children(node, f)      applies `f` to each child; all rewriting is built on this
     rewrite(node, f)           replaces expressions: `f` returns the replacement, or None to descend
     rewrite_plans(plan, f)     applies `f` to every plan node, after rewriting its inputs
@@ -19,9 +20,12 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from itertools import repeat
-from operator import attrgetter, is_not
-from typing import Any, NamedTuple, TypeVar
+from functools import cache
+from itertools import compress, repeat
+from operator import attrgetter, is_, is_not
+from typing import Any, TypeVar
+
+from msgspec import Struct
 
 from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical
@@ -35,9 +39,7 @@ Node = TypeVar("Node")
 SUBQUERIES = (logical.ScalarSubquery, logical.Exists, logical.ArraySubquery, logical.QuantifiedSubquery)
 _CALLS = (logical.Call, logical.SetReturningCall)
 _column_id = attrgetter("id")
-
-NOT_EVALUATED = {"evaluated": False}
-"""Metadata of a field whose expressions only describe the node, for EXPLAIN and estimates. The traversal skips it."""
+_volatility = attrgetter("volatile")
 
 _LEAF_TYPES = frozenset(
     {"bool", "int", "float", "str", "None", "tuple", "frozenset", "Literal", "JoinKind"}
@@ -46,8 +48,16 @@ _LEAF_TYPES = frozenset(
 """Types that cannot contain nodes. Omitting a name only makes traversal slower, never wrong."""
 
 
-class _ChildFields(dict[type, tuple[str, ...] | None]):
-    """The names of the fields that may hold nodes by node class, and None for other classes."""
+_EXPRESSION_TYPES = frozenset({"Expression", "SortKey", "AggregateCall", "WindowCall", "WindowFrame", "WriteTarget"})
+"""Types that contain plans only inside expressions. Again, the list need not be complete."""
+
+
+class _Fields(dict[type, tuple[str, ...] | None]):
+    """By node class, the names of the fields that may hold other types than `ignored`. Other classes have None."""
+
+    def __init__(self, ignored: frozenset[str]) -> None:
+        super().__init__({logical.Constant: ()})
+        self._ignored = ignored
 
     def __missing__(self, kind: type) -> tuple[str, ...] | None:
         names = None
@@ -56,13 +66,14 @@ class _ChildFields(dict[type, tuple[str, ...] | None]):
                 field.name
                 for field in dataclasses.fields(kind)
                 if field.metadata.get("evaluated", True)
-                and not _LEAF_TYPES.issuperset(re.findall(r"\w+", re.sub(r"""(["']).*?\1""", "", str(field.type))))
+                and not self._ignored.issuperset(re.findall(r"\w+", re.sub(r"""(["']).*?\1""", "", str(field.type))))
             )
         self[kind] = names
         return names
 
 
-_child_fields = _ChildFields({logical.Constant: ()})
+_child_fields = _Fields(_LEAF_TYPES)
+_input_fields = _Fields(_LEAF_TYPES | _EXPRESSION_TYPES)
 
 
 def child_fields(kind: type) -> tuple[str, ...]:
@@ -70,59 +81,98 @@ def child_fields(kind: type) -> tuple[str, ...]:
     return _child_fields[kind] or ()
 
 
-class _Children(dict[type, Callable[[Any], tuple[Any, ...]] | None]):
-    """For each node class, a function that returns a node's children, last first. Other classes have None."""
+class _Collectors(dict[type, Callable[[list[Any], Any], object]]):
+    """For each class, a function of (list, instance) that appends the nodes of the instance's tree, parents first.
 
-    def __missing__(self, kind: type) -> Callable[[Any], tuple[Any, ...]] | None:
-        function = None
-        if (names := _child_fields[kind]) is not None:
-            tuples = {each.name for each in dataclasses.fields(kind) if re.fullmatch(r"tuple\[.*\]", str(each.type))}
-            parts = [f"*node.{name}[::-1], " if name in tuples else f"node.{name}, " for name in names[::-1]]
-            function = eval(f"lambda node: ({''.join(parts)})")
-        self[kind] = function
-        return function
+    Hot path: these functions visit several hundred nodes for each statement that is planned. They are generated, so
+    that a leaf costs no Python call, and a subtree with a summary is not entered.
+    """
+
+    def __missing__(self, kind: type) -> Callable[[list[Any], Any], object]:
+        fields = _child_fields[kind]
+        if issubclass(kind, tuple):
+            lines = ["for child in node: collect[type(child)](found, child)"]
+        elif fields:
+            lines = ["found.append(node)"]
+            if issubclass(kind, Summarized):
+                lines.append("if node.summary: found += node.summary.below; return")
+            lines += [f"collect[type(node.{name})](found, node.{name})" for name in fields]
+        else:
+            return self.setdefault(kind, is_ if fields is None else list.append)  # `is_` does nothing
+        names: dict[str, Any] = {"collect": self}
+        exec("\n    ".join(["def add(found, node):", *lines]), names)
+        return self.setdefault(kind, names["add"])
 
 
-_children = _Children()
+_collectors = _Collectors()
+
+
+def _nodes(tree: object) -> list[Any]:
+    found: list[Any] = []
+    _collectors[type(tree)](found, tree)
+    return found
 
 
 def walk(node: object, stop: type | tuple[type, ...] = ()) -> Iterator[Any]:
     """Yield every node in the tree, parents first. Instances of `stop` are yielded but not entered."""
+    return _walk_until(node, stop) if stop else iter(_nodes(node))
+
+
+def _walk_until(node: object, stop: type | tuple[type, ...]) -> Iterator[Any]:
     stack: list[Any] = [node]
     while stack:
         item = stack.pop()
-        if children := _children[type(item)]:
+        if (names := _child_fields[type(item)]) is not None:
             yield item
-            if not (stop and isinstance(item, stop)):
-                stack += children(item)
+            if names and not isinstance(item, stop):
+                stack += map(getattr, repeat(item), names[::-1])
         elif isinstance(item, tuple):
             stack += item[::-1]
 
 
-class _Summary(NamedTuple):
-    classes: tuple[type, ...]
+class _Subclasses(dict[type | tuple[type, ...], Callable[[type], bool]]):
+    """For a class or a tuple of them, a function that tests whether a node class is one of their subclasses."""
+
+    def __missing__(self, kind: type | tuple[type, ...]) -> Callable[[type], bool]:
+        return self.setdefault(kind, cache(lambda other: issubclass(other, kind)))
+
+
+_is_subclass = _Subclasses()
+
+
+def _instances(nodes: list[Any], kind: type | tuple[type, ...]) -> Iterator[Any]:
+    return compress(nodes, map(_is_subclass[kind], map(type, nodes)))
+
+
+class _Summary(Struct):
+    """The properties of a tree. `below` omits the root, which would otherwise refer to itself."""
+
+    below: list[Any]
+    classes: frozenset[type]
     references: frozenset[int]
     is_volatile: bool
 
 
 def _summarize(tree: object) -> _Summary:
     """Compute a summary, and keep it in the root if that is a plan or an expression."""
-    classes, ids, has_volatile_call = set(), set(), False
-    for item in walk(tree):
-        classes.add(kind := type(item))
-        if kind is logical.ColumnRef:
-            ids.add(item.id)
-        elif kind in _CALLS and item.volatile == "v":
-            has_volatile_call = True
-    summary = _Summary(tuple(classes), frozenset(ids), has_volatile_call)
+    nodes = _nodes(tree)
+    classes = frozenset(map(type, nodes))
+    ids = frozenset([item.id for item in nodes if type(item) is logical.ColumnRef])
+    has_volatile_call = not classes.isdisjoint(_CALLS) and "v" in map(_volatility, _instances(nodes, _CALLS))
+    summary = _Summary(nodes[1:], classes, ids, has_volatile_call)
     if isinstance(tree, Summarized):
-        tree.summary = summary
+        tree.summary = summary  # type: ignore[misc]
     return summary
 
 
 def contains(node: object, kind: type | tuple[type, ...]) -> bool:
     """Check whether the tree, including its root and its subqueries, has an instance of `kind`."""
-    return any(map(issubclass, (getattr(node, "summary", None) or _summarize(node)).classes, repeat(kind)))
+    return any(map(_is_subclass[kind], (getattr(node, "summary", None) or _summarize(node)).classes))
+
+
+def find(node: object, kind: type | tuple[type, ...]) -> list[Any]:
+    """Return the instances of `kind` in the tree, including its root and its subqueries, parents first."""
+    return [*_instances(_nodes(node), kind)]
 
 
 def walk_local(node: object) -> Iterator[logical.Expression]:
@@ -130,29 +180,26 @@ def walk_local(node: object) -> Iterator[logical.Expression]:
     return (item for item in walk(node, logical.Plan) if isinstance(item, logical.Expression))
 
 
-def _nearest(node: object) -> Iterator[Any]:
-    """Yield the topmost plans and expressions below a node."""
-    return walk(tuple([getattr(node, name) for name in child_fields(type(node))]), (logical.Plan, logical.Expression))
-
-
 def expressions_of(node: object) -> Iterator[logical.Expression]:
     """Yield the top-level expressions of one node, but not those of its inputs.
 
     This includes the expressions in its sort keys, calls and access path.
     """
-    return (item for item in _nearest(node) if isinstance(item, logical.Expression))
+    children = tuple([getattr(node, name) for name in child_fields(type(node))])
+    return (item for item in _walk_until(children, Summarized) if isinstance(item, logical.Expression))
 
 
 def inputs_of(plan: logical.Plan) -> Iterator[logical.Plan]:
     """Yield the direct input plans of a node, with CTEs before the body."""
     if isinstance(source := getattr(plan, "input", None), logical.Plan):  # such a node has no other input
         return iter((source,))
-    return (item for item in _nearest(plan) if isinstance(item, logical.Plan))
+    children = tuple([getattr(plan, name) for name in _input_fields[type(plan)] or ()])
+    return (item for item in _walk_until(children, Summarized) if isinstance(item, logical.Plan))
 
 
-def map_children(node: Node, function: Callable[[Any], Any]) -> Node:
+def map_children(node: Node, function: Callable[[Any], Any], fields: _Fields = _child_fields) -> Node:
     """Return a node or tuple with `function` applied to each child, or the same object if none changes."""
-    names = _child_fields[type(node)]
+    names = fields[type(node)]
     if names:
         changes: dict[str, Any] = {}
         for name in names:
@@ -182,7 +229,7 @@ def rewrite_plans(node: Node, function: Callable[[logical.Plan], logical.Plan], 
 
     The plans of subqueries inside expressions are included only if `subqueries` is set.
     """
-    result: Node = _Rewriter(function, subqueries).plans(node)
+    result: Node = _Rewriter(function, subqueries and contains(node, SUBQUERIES)).plans(node)
     return result
 
 
@@ -203,7 +250,7 @@ class _Rewriter:
     def plans(self, item: Any) -> Any:
         if isinstance(item, logical.Expression) and not (self._subqueries and _child_fields[type(item)]):
             return item
-        item = map_children(item, self.plans)
+        item = map_children(item, self.plans, _child_fields if self._subqueries else _input_fields)
         return self._function(item) if isinstance(item, logical.Plan) else item
 
 
@@ -237,7 +284,7 @@ def produced_columns(plan: logical.Plan) -> frozenset[int]:
 
 def defined_columns(node: object) -> frozenset[int]:
     """Return the ids of the output columns of all plan nodes in a tree."""
-    return frozenset([column.id for item in walk(node) if isinstance(item, logical.Plan) for column in item.columns])
+    return frozenset([column.id for item in find(node, logical.Plan) for column in item.columns])
 
 
 def computed_columns(node: logical.Project | logical.ProjectSet) -> dict[int, logical.Expression]:
@@ -247,24 +294,26 @@ def computed_columns(node: logical.Project | logical.ProjectSet) -> dict[int, lo
 
 def references(node: object) -> frozenset[int]:
     """Return the ids of all columns that a tree references, including those in access paths."""
-    if isinstance(node, logical.ColumnRef):
+    if type(node) is logical.ColumnRef:
         return frozenset([node.id])
     return (getattr(node, "summary", None) or _summarize(node)).references
 
 
 def reference_types(node: object) -> dict[int, int]:
     """Return the type OID of each column that a tree references, by column id."""
-    return {item.id: item.type for item in walk(node) if isinstance(item, logical.ColumnRef)}
+    return {item.id: item.type for item in find(node, logical.ColumnRef)}
 
 
 def free_columns(node: object) -> frozenset[int]:
     """Return the tree's outer references: the column ids that it uses but does not produce."""
-    used: set[int] = set()
+    summary = getattr(node, "summary", None) or _summarize(node)
+    if all(map(_is_subclass[logical.Expression], summary.classes)):
+        return summary.references
     made: set[int] = set()
     for item in walk(node):
-        if isinstance(item, logical.ColumnRef):
-            used.add(item.id)
-        elif isinstance(item, logical.Plan):
+        if isinstance(item, logical.Expression):
+            continue
+        if isinstance(item, logical.Plan):
             made.update([column.id for column in item.columns])
             if isinstance(item, logical.Insert):
                 made.add(item.xmax_id)
@@ -277,7 +326,7 @@ def free_columns(node: object) -> frozenset[int]:
         elif isinstance(item, logical.OnConflict):
             made.update(item.existing_ids)
             made.update(item.excluded_ids)
-    return frozenset(used - made)
+    return summary.references - made
 
 
 def catalog_facts(node: object) -> Iterator[Hashable]:

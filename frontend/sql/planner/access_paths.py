@@ -11,9 +11,9 @@ list, then one range. Conditions that the path satisfies exactly are not recheck
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from frontend.errors import SqlError
@@ -55,6 +55,7 @@ DISTINCT_DEFAULT = 200.0
 ROW_COST = 0.5
 ENTRY_COST = 3.0
 SEEK_COST = 4.0
+STORED_SHAPES_MAX = 2000
 
 _INTEGER_WIDTHS = {oids.INT2: 2, oids.INT4: 4, oids.INT8: 8}
 _STRINGS = frozenset([oids.TEXT, oids.VARCHAR])
@@ -112,8 +113,7 @@ class Candidate(NamedTuple):
     answered: tuple[logical.Expression, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class KeyShape:
+class KeyShape(NamedTuple):
     """An index's key, expressed over the column ids of one scan. `index` is None for the primary key."""
 
     index: Index | None
@@ -126,7 +126,7 @@ class KeyShape:
 
 def filtered(plan: logical.Plan, conditions: Sequence[logical.Expression]) -> logical.Plan:
     """Wrap the plan in a Filter for `conditions`, if there are any."""
-    condition = conjunction(list(conditions))
+    condition = conjunction(conditions)
     if condition is None:
         return plan
     return logical.Filter(columns=plan.columns, input=plan, condition=condition)
@@ -152,38 +152,62 @@ def stripped(expression: logical.Expression) -> logical.Expression:
 def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = False) -> list[KeyShape]:
     """Return a table's primary key and valid ordered indexes, or its GIN indexes if `inverted` is set."""
     table = scan.table
-    indexes = [
-        index
-        for index in (() if catalog is None else map(catalog.objects.get, table.indexes))
-        if isinstance(index, Index) and index.valid and not index.holds_rows
-        if (index.is_inverted if inverted else index.is_searchable)
-    ]
-    if inverted and not indexes:
-        return []
-    replacements: dict[int, logical.Expression] = {
-        attribute: logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
-        for attribute, column in zip(scan.attributes, scan.columns, strict=True)
-        if attribute > 0
-    }
-    found: list[KeyShape] = []
-    if table.row_key and not inverted:
-        row_key = tuple(map(replacements.get, table.row_key))
-        found.append(KeyShape(None, row_key, tuple(row_key_columns(table)), True, False, ()))
-    for index in indexes:
+    found = [_stored_shape(table, None, catalog)] if table.row_key and not inverted else []
+    for index in () if catalog is None else map(catalog.objects.get, table.indexes):
+        if isinstance(index, Index) and (index.is_inverted if inverted else index.is_searchable):
+            found.append(_stored_shape(table, index, catalog) if index.valid and not index.holds_rows else None)
+    return [*filter(None, [_over_scan(shape, scan) for shape in found if shape is not None])]
+
+
+class _StoredShape(NamedTuple):
+    """A key whose column ids are attribute numbers. It holds the records whose `id` identifies it in the cache."""
+
+    shape: KeyShape
+    has_collators: bool
+    table: Table
+
+
+_stored_shapes: dict[tuple[int, int], _StoredShape] = {}
+
+
+def _stored_shape(table: Table, index: Index | None, catalog: Catalog | None) -> _StoredShape | None:
+    """Describe an index, or the primary key for None. Return None for an index that scans cannot use.
+
+    Results are cached unless DDL can change them while the table and the index stay the same.
+    """
+    known = _stored_shapes.get((id(table), id(index)))
+    if known is not None:
+        return known
+    if index is None:
+        keys = tuple([_attribute(table, number) for number in table.row_key])
+        shape = KeyShape(None, keys, tuple(row_key_columns(table)), True, False, ())
+    else:
         assert catalog is not None
-        bound = bound_parts(table, index, catalog)
-        if bound is None:
-            continue
-        expressions = tuple([_over_scan(part, replacements) for part in bound[0]])
-        predicate = [_over_scan(part, replacements) for part in bound[1]]
-        if any(part is None for part in predicate):
-            continue
+        if (bound := bound_parts(table, index, catalog)) is None:
+            return None
         columns = tuple([part_column(part.type, key) for part, key in zip(bound[0], index.key, strict=True)])
-        if not inverted and not all(is_indexable(column.type) for column in columns):
-            continue
-        conditions = tuple(filter(None, predicate))
-        found.append(KeyShape(index, expressions, columns, index.exclusive, not index.nulls_not_distinct, conditions))
-    return [*map(_over_keys, found)]
+        if not index.is_inverted and not all(is_indexable(column.type) for column in columns):
+            return None
+        shape = KeyShape(index, bound[0], columns, index.exclusive, not index.nulls_not_distinct, bound[1])
+    known = _StoredShape(shape, any(map(_collator, shape.columns)), table)
+    if not any(walk.catalog_facts((shape.expressions, shape.predicate))):
+        if len(_stored_shapes) > STORED_SHAPES_MAX:
+            _stored_shapes.clear()
+        _stored_shapes[id(table), id(index)] = known
+    return known
+
+
+def _over_scan(stored: _StoredShape, scan: logical.Scan) -> KeyShape | None:
+    """Express a key over the column ids of a scan. Return None if the scan lacks a column of the predicate."""
+    index, expressions, columns, unique, nulls_distinct, predicate = stored.shape
+    if predicate:
+        parts = [_renumbered(part, scan) for part in predicate]
+        if not all(parts):
+            return None
+        predicate = tuple(filter(None, parts))
+    expressions = tuple([part and _renumbered(part, scan) for part in expressions])
+    shape = KeyShape(index, expressions, columns, unique, nulls_distinct, predicate)
+    return _over_keys(shape) if stored.has_collators else shape
 
 
 def _collator(column: KeyColumn) -> Collator | None:
@@ -193,25 +217,34 @@ def _collator(column: KeyColumn) -> Collator | None:
 
 def _over_keys(shape: KeyShape) -> KeyShape:
     """Describe the key columns whose collators are not exact as the binder compares them: by their collation keys."""
-    if not any(map(_collator, shape.columns)):
-        return shape
     expressions, columns = list(shape.expressions), list(shape.columns)
     for place, (expression, column) in enumerate(zip(shape.expressions, shape.columns, strict=True)):
         if expression is not None and (collator := _collator(column)) is not None and not collator.is_exact:
             expressions[place], columns[place] = as_key(expression, collator), column._replace(type=oids.BYTEA)
-    return replace(shape, expressions=tuple(expressions), columns=tuple(columns))
+    return shape._replace(expressions=tuple(expressions), columns=tuple(columns))
 
 
-def _over_scan(
-    expression: logical.Expression, replacements: dict[int, logical.Expression]
-) -> logical.Expression | None:
+def _renumbered(expression: logical.Expression, scan: logical.Scan) -> logical.Expression | None:
     """Rewrite an expression from attribute numbers to scan column ids. Return None if a column is missing."""
+    attributes = scan.attributes
     if isinstance(expression, logical.ColumnRef):
-        return replacements.get(expression.id)
-    return walk.substitute(expression, replacements) if walk.references(expression) <= replacements.keys() else None
+        return reference_to(scan.columns[attributes.index(expression.id)]) if expression.id in attributes else None
+    used = walk.references(expression)
+    columns = zip(attributes, scan.columns, strict=True)
+    replacements: dict[int, logical.Expression] = {
+        number: reference_to(column) for number, column in columns if number > 0 and number in used
+    }
+    return walk.substitute(expression, replacements) if len(replacements) == len(used) else None
 
 
-_parts: dict[int, tuple[Index, Table, tuple[Any, Any]]] = {}
+def reference_to(column: logical.Column) -> logical.ColumnRef:
+    """Return an expression that refers to `column`."""
+    return logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
+
+
+def _attribute(table: Table, number: int) -> logical.ColumnRef:
+    column = table.columns[number - 1]
+    return logical.ColumnRef(type=column.type, typmod=column.typmod, id=number)
 
 
 def bound_parts(
@@ -219,29 +252,13 @@ def bound_parts(
 ) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
     """Bind an index and return (key expressions, conjuncts of the predicate), or None if that fails.
 
-    The column ids in the expressions are attribute numbers. Results are cached unless DDL can change them while
-    the index stays the same.
+    The column ids in the expressions are attribute numbers.
     """
-    known = _parts.get(id(index))
-    if known is not None and known[0] is index and known[1] is table:
-        return known[2]
-    if len(_parts) > 2000:
-        _parts.clear()
-    found = _bind_parts(table, index, catalog)
-    if found and not any(walk.catalog_facts(found)):
-        _parts[id(index)] = (index, table, found)
-    return found
-
-
-def _bind_parts(
-    table: Table, index: Index, catalog: Catalog
-) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
     keys: list[logical.Expression] = []
     try:
         for part in index.key:
             if part.number:
-                column = table.columns[part.number - 1]
-                keys.append(logical.ColumnRef(type=column.type, typmod=column.typmod, id=part.number))
+                keys.append(_attribute(table, part.number))
             else:
                 keys.append(_bound(table, catalog, str(part.expression), "index expression"))
         predicate = (
@@ -262,7 +279,7 @@ def _bound(table: Table, catalog: Catalog, text: str, kind: Any) -> logical.Expr
 # ── matching ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@dataclass(slots=True)
+@dataclasses.dataclass(slots=True)
 class _Match:
     """The restriction that one condition places on one key column."""
 
@@ -297,7 +314,9 @@ def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | 
         return None
     if match.kind == "=" and match.value is not None:
         match = _Match("in", None, match.condition, items=(match.value,))
-    return replace(match, kind={"<": "<=", ">": ">="}.get(match.kind, match.kind), exact=False, convert=convert)
+    return dataclasses.replace(
+        match, kind={"<": "<=", ">": ">="}.get(match.kind, match.kind), exact=False, convert=convert
+    )
 
 
 def _independent(expression: object, own: frozenset[int]) -> bool:
@@ -305,14 +324,13 @@ def _independent(expression: object, own: frozenset[int]) -> bool:
 
     It must not be volatile or refer to the scan's columns (`own`), even in a subquery.
     """
-    for item in walk.walk(expression):
-        if isinstance(item, logical.ColumnRef) and item.id in own:
-            return False
-        if isinstance(item, logical.Call) and item.volatile == "v":
-            return False
-        if isinstance(item, logical.CaseValue):
-            return False
-    return True
+    if isinstance(expression, logical.ColumnRef):
+        return expression.id not in own
+    if isinstance(expression, (logical.Constant, logical.ParameterRef)):
+        return True
+    if own & walk.references(expression) or walk.contains(expression, logical.CaseValue):
+        return False
+    return not any(call.volatile == "v" for call in walk.find(expression, logical.Call))
 
 
 def _match(condition: logical.Expression, key: logical.Expression, own: frozenset[int]) -> _Match | None:
@@ -424,12 +442,15 @@ def candidates(
     """Return all useful access paths for these conditions, excluding the full table scan."""
     own = walk.produced_columns(scan)
     found: list[Candidate | None] = []
+    mentioned = frozenset().union(*map(walk.references, conditions))
     for shape in shares.shapes(scan):
-        if implies_index_predicate(shape, conditions, own, shares):
+        first = shape.expressions[0]
+        may_match = shape.predicate or (first is not None and walk.references(first) <= mentioned)
+        if may_match and implies_index_predicate(shape, conditions, own, shares):
             candidate = _match_index(shape, conditions, own, table_rows, shares)
             if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
                 found.append(candidate)
-    for shape in shares.shapes(scan, inverted=True):
+    for shape in shares.shapes(scan, inverted=True) if scan.table.indexes else ():
         if implies_index_predicate(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
             found.append(_search(shape, conditions, own, table_rows))
     for condition in conditions:
@@ -571,6 +592,9 @@ def _search(
     return Candidate(path, SEEK_COST * len(found) * 2 + rows * ENTRY_COST, shape.predicate)
 
 
+_NO_RESTRICTION = AccessPath(index=None, key=())
+
+
 def _match_index(
     shape: KeyShape,
     conditions: Sequence[logical.Expression],
@@ -578,20 +602,19 @@ def _match_index(
     table_rows: float,
     shares: SelectivityEstimator,
 ) -> Candidate | None:
-    first = shape.expressions[0]
-    if not shape.predicate and (first is None or not any(_match(each, first, own) for each in conditions)):
-        return None
     equals: list[logical.Expression | None] = []
-    answered = [condition for condition in conditions if condition in shape.predicate]
+    answered = [condition for condition in conditions if condition in shape.predicate] if shape.predicate else []
     used: list[logical.Expression] = []
     share = 1.0
-    path = AccessPath(index=shape.index, key=shape.columns)
+    path = _NO_RESTRICTION
     listed = 1.0
     only_values = True
     for position, key in enumerate(shape.expressions):
         if key is None:
             break
         matches = [match for condition in conditions if (match := _match(condition, key, own)) is not None]
+        if not matches:
+            break
         equal = next((match for match in matches if match.kind == "="), None)
         if equal is None and shape.columns[position].nullable:
             equal = next((match for match in matches if match.kind == "null"), None)
@@ -617,8 +640,7 @@ def _match_index(
         path, end = _end(path, shape, position, matches, answered, used, shares)
         share *= end
         break
-    path = replace(path, equals=tuple(equals), conditions=tuple(used))
-    if path.full and not shape.predicate:
+    if not (used or shape.predicate):
         return None
     if shape.predicate:
         share *= shares.selectivity(conjunction([part for part in shape.predicate if part not in used]))
@@ -626,7 +648,10 @@ def _match_index(
     complete = shape.unique and count == len(shape.columns) and path.low is None and path.high is None
     complete = complete and (only_values or not shape.nulls_distinct) and path.prefix is None
     rows = listed if complete else table_rows * share
-    path = replace(path, unique=complete, rows=rows, lookups=listed)
+    path = replace(
+        path, index=shape.index, key=shape.columns, equals=tuple(equals), conditions=tuple(used), unique=complete,
+        rows=rows, lookups=listed,
+    )  # fmt: skip
     per_row = ROW_COST if shape.index is None else ENTRY_COST
     return Candidate(path, SEEK_COST * listed + rows * per_row, tuple(answered))
 
@@ -691,7 +716,7 @@ def _end(
                 both = Bound(value=match.value, inclusive=True, convert=match.convert)
                 return replace(path, low=both, high=both), share
     present = next((match for match in matches if match.kind == "notnull"), None)
-    if present is not None and path.key[position].nullable:
+    if present is not None and shape.columns[position].nullable:
         take(present)
         return replace(path, not_null=True), 1.0 - shares.equal(key, None)
     return path, 1.0
@@ -824,11 +849,12 @@ def ordered_path(
 
     Leading key columns that are fixed by equalities need not be among the sort keys.
     """
-    path = candidate.path if candidate is not None else AccessPath(index=shape.index, key=shape.columns)
+    path = _NO_RESTRICTION if candidate is None else candidate.path
     if path.search or path.arms or not (path.ordered or ENABLED.compound_bounds):
         return None
-    path = replace(path, sorts_list=not path.ordered)
     fixed = len(path.equals)
+    if not fixed and stripped(keys[0].expression) != shape.expressions[0]:
+        return None
     for reverse in (False, True):
         place = 0
         matched = True
@@ -849,5 +875,5 @@ def ordered_path(
                 break
             place += 1
         if matched:
-            return replace(path, reverse=reverse)
+            return replace(path, index=shape.index, key=shape.columns, sorts_list=not path.ordered, reverse=reverse)
     return None

@@ -47,6 +47,7 @@ from frontend.sql.planner.access_paths import (
     SelectivityEstimator,
     has_subquery,
     is_category,
+    reference_to,
     shapes,
     stripped,
 )
@@ -100,6 +101,13 @@ class Cost(NamedTuple):
         return self.startup + (self.total - self.startup) * share
 
 
+class _Values(NamedTuple):
+    """The statistics of an expression, if there are any, and its estimated number of distinct values."""
+
+    column: KnownColumn | None
+    distinct: float
+
+
 class Estimates(SelectivityEstimator):
     """Row count and cost estimates for the logical and physical plan nodes of one statement."""
 
@@ -114,17 +122,19 @@ class Estimates(SelectivityEstimator):
         self._indexed: list[tuple[logical.Expression, tuple[Table, IndexedExpression]]] = []
         self._fixed: set[int] = set()  # columns that have a single value in all rows read
         self._rows: dict[int, tuple[float, logical.Plan]] = {}  # holding the node prevents reuse of its id()
-        self._shapes: dict[tuple[int, bool], tuple[Sequence[KeyShape], logical.Scan]] = {}
+        self._shapes: dict[tuple[int, int, int, bool], tuple[Sequence[KeyShape], logical.Scan]] = {}
+        self._known: dict[int, _Values] = {}  # by column id, for the current `_origins`
         self._costs: dict[int, tuple[Cost, logical.Plan]] = {}
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
         """Return the keys of the table's primary key and valid ordered indexes, or with `inverted` its GIN indexes.
 
-        The result is cached per scan.
+        The result is cached for the scan and its copies with an access path.
         """
-        known = self._shapes.get((id(scan), inverted))
+        key = id(scan.table), id(scan.columns), id(scan.attributes), inverted
+        known = self._shapes.get(key)
         if known is None:
-            known = self._shapes[id(scan), inverted] = shapes(scan, self.catalog, inverted=inverted), scan
+            known = self._shapes[key] = shapes(scan, self.catalog, inverted=inverted), scan
         return known[0]
 
     # ── columns ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -135,10 +145,10 @@ class Estimates(SelectivityEstimator):
         This includes the columns of the plan's subqueries.
         """
         origins = self._origins
-        for item in walk.walk(plan):
-            if isinstance(item, logical.Expression):
-                self.has_subqueries |= isinstance(item, walk.SUBQUERIES)
-            elif isinstance(item, logical.Scan):
+        self._known = {}
+        self.has_subqueries |= has_subquery(plan)
+        for item in walk.find(plan, logical.Plan):
+            if isinstance(item, logical.Scan):
                 self.scans.append(item)
                 self._learn_expressions(item)
                 for column, attribute in zip(item.columns, item.attributes, strict=True):
@@ -166,6 +176,7 @@ class Estimates(SelectivityEstimator):
         self.learn(arm)
         yield
         self._origins, self._indexed, self.probes.estimates = origins, indexed, estimates
+        self._known = {}
 
     def _learn_expressions(self, scan: logical.Scan) -> None:
         for shape in self.shapes(scan) if scan.table.indexes else ():
@@ -181,11 +192,25 @@ class Estimates(SelectivityEstimator):
             found = self._origins.get(found.id) if isinstance(found, logical.ColumnRef) else None
         return found
 
+    def _values(self, expression: logical.Expression) -> _Values:
+        """Describe the values of an expression. Each join order asks for the same columns again."""
+        found = self._known.get(expression.id) if isinstance(expression, logical.ColumnRef) else None
+        if found is None:
+            origin = self._analyzed(expression)
+            column = None if origin is None else self.statistics.column(*origin)
+            found = _Values(column, self._count_distinct(expression, column))
+            if isinstance(expression, logical.ColumnRef):
+                self._known[expression.id] = found
+        return found
+
     def distinct(self, expression: logical.Expression) -> float:
         """Estimate the number of distinct values of an expression over its whole table."""
+        return self._values(expression).distinct
+
+    def _count_distinct(self, expression: logical.Expression, computed: KnownColumn | None) -> float:
         origin = self._origin(expression.arguments[0] if is_key(expression) else expression)
         if origin is None:
-            if (computed := self._column(expression)) is not None:
+            if computed is not None:
                 return computed.distinct
             return 2.0 if expression.type == oids.BOOL else DISTINCT_DEFAULT
         table, attribute = origin
@@ -216,8 +241,7 @@ class Estimates(SelectivityEstimator):
         return self._origin(key) or next((found for item, found in self._indexed if item == stripped(key)), None)
 
     def _column(self, key: logical.Expression) -> KnownColumn | None:
-        origin = self._analyzed(key)
-        return None if origin is None else self.statistics.column(*origin)
+        return self._values(key).column
 
     def _by_value(
         self,
@@ -258,8 +282,8 @@ class Estimates(SelectivityEstimator):
 
     def among(self, key: logical.Expression, values: tuple[logical.Expression, ...]) -> float:
         """Estimate the fraction of rows in which `key` equals one of `values`."""
-        column = self._column(key)
-        typical = min((1.0 / self.distinct(key) if column is None else column.typical()) * len(values), 1.0)
+        column, distinct = self._values(key)
+        typical = min((1.0 / distinct if column is None else column.typical()) * len(values), 1.0)
         if column is None or len(values) > LIST_ITEMS_MAX:
             return typical
         if not all(is_key_compatible(stripped(key).type, value.type) for value in values):
@@ -412,7 +436,7 @@ class Estimates(SelectivityEstimator):
                 share /= max([self.distinct(side) for side in part.arguments if references(side)], default=1.0)
             else:
                 others.append(part)
-        return share * self.selectivity(conjunction(others))
+        return share * self.selectivity(conjunction(others)) if others else share
 
     def joined(
         self, kind: str, left: logical.Plan, right: logical.Plan, conditions: Sequence[logical.Expression]
@@ -470,6 +494,8 @@ class Estimates(SelectivityEstimator):
             if isinstance(node.path, AccessPath):
                 return node.path.rows
             return self.statistics.rows(node.table)
+        if isinstance(node, (logical.Project, logical.Sort)):
+            return self.rows(node.input)
         if isinstance(node, logical.PartitionedScan):
             return max(sum(map(self.statistics.rows, node.leaves)), 1.0)
         if isinstance(node, logical.Append):
@@ -583,25 +609,25 @@ class Estimates(SelectivityEstimator):
                 per_row = ROW_COST if node.path.index is None and not node.path.arms else ENTRY_COST
                 return Cost(SEEK_COST, SEEK_COST * node.path.lookups + self.rows(node) * per_row)
             return Cost(SEEK_COST, SEEK_COST + self.rows(node) * ROW_COST)
+        if isinstance(node, NestedLoop):
+            return self._loop_cost(node)
+        if isinstance(node, HashJoin):
+            left, right = self.cost(node.left), self.cost(node.right)
+            built = right.total + self.rows(node.right) * HASH_ROW_COST
+            probed = self.rows(node.left) * PROBE_COST + self.rows(node) * OUTPUT_COST
+            return Cost(built + left.startup, built + left.total + probed)
+        if isinstance(node, logical.Filter):
+            return self._filter_cost(node, self.cost(node.input))
         if isinstance(node, logical.Append):
             costs = [self.cost(arm) for arm in node.arms] or [Cost(0.0, 0.0)]
             selected = sum([cost.total for cost in costs]) * _share_of_arms(node)
             return Cost(min(costs[0].startup, selected), selected)
         if isinstance(node, logical.VirtualScan):
             return Cost(0.0, LOOKUP_COST if node.path is not None else FUNCTION_ROWS * LOOP_COST)
-        if isinstance(node, NestedLoop):
-            return self._loop_cost(node)
         if isinstance(node, HashLookup):  # cost per lookup once the hash table is built
             return Cost(PROBE_COST, PROBE_COST + self.rows(node) * OUTPUT_COST)
-        if isinstance(node, HashJoin):
-            left, right = self.cost(node.left), self.cost(node.right)
-            built = right.total + self.rows(node.right) * HASH_ROW_COST
-            probed = self.rows(node.left) * PROBE_COST + self.rows(node) * OUTPUT_COST
-            return Cost(built + left.startup, built + left.total + probed)
-        inputs = [self.cost(item) for item in walk.inputs_of(node)]
-        total = Cost(sum([item.startup for item in inputs]), sum([item.total for item in inputs]))
-        if isinstance(node, logical.Filter):
-            return self._filter_cost(node, total)
+        inputs = [*map(self.cost, walk.inputs_of(node))]
+        total = Cost(*map(sum, zip((0, 0), *inputs, strict=True)))
         if isinstance(node, logical.Sort):
             rows = self.rows(node.input)
             if isinstance(node, PresortedSort):
@@ -721,11 +747,6 @@ def _as_key(key: logical.Expression, value_type: int) -> Callable[[Any, Any], An
 
 def _unchanged(_: object, value: Any) -> Any:
     return value
-
-
-def reference_to(column: logical.Column) -> logical.ColumnRef:
-    """Return an expression that refers to `column`."""
-    return logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
 
 
 def _share_of_arms(node: logical.Append) -> float:

@@ -6,7 +6,7 @@ are needed depends on the join order; `independent` removes the redundant ones.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Sequence
 from itertools import combinations
 
 from frontend.sql.plan import logical, walk
@@ -76,6 +76,8 @@ def _has_equal_forms(node: object, ids: Container[int]) -> bool:
 
 def implied(parts: Sequence[logical.Expression]) -> list[logical.Expression]:
     """Return the additional equalities that follow by transitivity from those in `parts`."""
+    if len(parts) < 2:
+        return []
     classes = _Classes()
     known: dict[int, logical.ColumnRef] = {}
     said: set[frozenset[int]] = set()
@@ -99,8 +101,10 @@ def implied(parts: Sequence[logical.Expression]) -> list[logical.Expression]:
     ]
 
 
-def independent(parts: Iterable[logical.Expression], applied: Iterable[logical.Expression]) -> list[logical.Expression]:
+def independent(parts: list[logical.Expression], applied: Sequence[logical.Expression]) -> list[logical.Expression]:
     """Return `parts` without the equalities already implied by `applied` and by earlier parts."""
+    if len(parts) == 1 and not walk.references(parts[0]) <= frozenset().union(*map(walk.references, applied)):
+        return parts
     classes = _Classes()
     for part in applied:
         if (columns := _columns(part)) is not None:

@@ -14,8 +14,7 @@ then never swaps its sides, and only the needed fraction of its cost counts.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Hashable, Sequence
 from math import inf
 from typing import Any, NamedTuple
 
@@ -27,10 +26,13 @@ from frontend.sql.plan.hashing import hashable, is_plain_equality
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import AccessPath, HashJoin, NestedLoop
 from frontend.sql.plan.walk import conjunction, conjuncts, produced_columns, references
-from frontend.sql.planner.access_paths import SEEK_COST, candidates, filtered, shapes, stripped
-from frontend.sql.planner.cost import Estimates, fixed_columns, reference_to
+from frontend.sql.planner.access_paths import SEEK_COST, candidates, filtered, reference_to, stripped
+from frontend.sql.planner.cost import Estimates, fixed_columns
 from frontend.sql.planner.equivalence_classes import implied, independent, separates_equal_values
 from frontend.sql.planner.leakproof import may_substitute
+from frontend.sql.planner.probes import Probes
+from frontend.sql.planner.statistics import TableStatistics
+from frontend.sql.planner.subqueries import split
 from storage.catalog.catalog import Catalog
 from storage.optimizations import ENABLED
 
@@ -61,8 +63,7 @@ _NOT_REPEATED = (logical.LockRows, logical.With, logical.Limit, logical.VirtualS
 """Nodes that have side effects, may return different rows when rerun, or have unreliable cost estimates."""
 
 
-@dataclass(frozen=True, slots=True)
-class JoinGoal:
+class JoinGoal(NamedTuple):
     """The requirements that a consumer places on a join's output.
 
     Attributes:
@@ -84,7 +85,38 @@ class JoinStep(Struct):
     columns: tuple[logical.Column, ...]
 
 
-class _Joined(NamedTuple):
+class _RightSide(Struct):
+    """What a join needs to know of its right side and conditions, which many join orders have in common.
+
+    Attributes:
+        step: The first such join. Holding it prevents the reuse of the `id` of its nodes.
+        plan: The physical plan of the whole right side.
+        keys: The result of `equalities`.
+        looked_up: The plan that finds the matches of one left row through an index, if there is one.
+    """
+
+    step: JoinStep
+    plan: logical.Plan
+    keys: tuple[list[logical.Expression], list[logical.Expression], list[int], list[logical.Expression]]
+    looked_up: logical.Plan | None
+
+
+class _Relation(Struct, eq=False):
+    """An input of an inner join, with the ids of its columns and of those that it `needs` from other inputs."""
+
+    plan: logical.Plan
+    ids: frozenset[int]
+    needs: frozenset[int]
+
+
+class _Condition(Struct):
+    """A condition of an inner join, with the ids of the columns that it `needs` from the inputs."""
+
+    expression: logical.Expression
+    needs: frozenset[int]
+
+
+class _Joined(Struct):
     """A partial join of some of the relations.
 
     Attributes:
@@ -97,24 +129,51 @@ class _Joined(NamedTuple):
     plan: logical.Plan
     have: frozenset[int]
     applied: list[logical.Expression]
-    parts: list[logical.Expression]
+    parts: list[_Condition]
     cost: float
 
-    def next_ones(self, waiting: Sequence[logical.Plan], everything: frozenset[int]) -> list[logical.Plan]:
+    def next_ones(self, waiting: Sequence[_Relation]) -> list[_Relation]:
         """Return the relations that can be joined next, preferring those linked by a join condition."""
-        ready = [(item, references(item) & everything - produced_columns(item)) for item in waiting]
-        ready = [(item, needs) for item, needs in ready if needs <= self.have]
-        linked = [
-            item
-            for item, needs in ready
-            if needs
-            or any(references(part) & self.have and references(part) & produced_columns(item) for part in self.parts)
-        ]
-        return linked or [item for item, _ in ready]
+        ready = [item for item in waiting if item.needs <= self.have]
+        if len(ready) == 1:
+            return ready
+        reached = frozenset().union(*[part.needs for part in self.parts if part.needs & self.have])
+        return [item for item in ready if item.needs or item.ids & reached] or ready
+
+
+def _described(
+    plans: Sequence[logical.Plan], parts: Sequence[logical.Expression], start: logical.Plan | None = None
+) -> tuple[list[_Relation], list[_Condition]]:
+    """Describe an inner join once for all join orders, with the conditions that `parts` imply.
+
+    `start` is a plan that supplies further columns.
+    """
+    ids = [*map(produced_columns, plans)]
+    everything = frozenset().union(*ids, produced_columns(start) if start else ())
+    relations = [
+        _Relation(plan, own, references(plan) & everything - own) for plan, own in zip(plans, ids, strict=True)
+    ]
+    return relations, [_Condition(part, references(part) & everything) for part in (*parts, *implied(parts))]
+
+
+def _ready(parts: Sequence[_Condition], have: frozenset[int]) -> tuple[list[logical.Expression], list[_Condition]]:
+    """Split conditions into (those that the columns in `have` suffice to evaluate, the rest)."""
+    now, rest = [], []
+    for part in parts:
+        if part.needs <= have:
+            now.append(part.expression)
+        else:
+            rest.append(part)
+    return now, rest
 
 
 class JoinPlanner(Estimates):
     """The planner's base class, which chooses join orders and join methods."""
+
+    def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
+        super().__init__(catalog, statistics, probes)
+        self._may_look_up = True  # A correlated scan may become a `HashLookup`.
+        self._sides: dict[Hashable, _RightSide] = {}
 
     @abstractmethod
     def physical(self, node: logical.Plan) -> logical.Plan:
@@ -154,19 +213,21 @@ class JoinPlanner(Estimates):
         self, node: logical.Join, conditions: Sequence[logical.Expression], wanted: float | None = None
     ) -> logical.Plan:
         """Plan a tree of joins with `conditions`. `wanted` is the number of rows needed, or None for all."""
-        if not joins_each_once(node, self.catalog) or not ENABLED.join_reordering:
+        if not joins_each_once(node, self) or not ENABLED.join_reordering:
             joined = self._outer_join(node, wanted)
             return filtered(joined, self.expressions(tuple(conditions)))
-        relations, parts, fixed = flatten_inner_joins(node, conditions, self.catalog)
-        goal = JoinGoal(self._part(wanted, relations, parts))
-        beginnings = [relation for relation in relations if not self.depends(relation, relations)]
-        beginnings.sort(key=lambda relation: self.rows(self.physical(relation)))
+        plans, written, fixed = flatten_inner_joins(node, conditions, self)
+        goal = JoinGoal(self._part(wanted, plans, written))
+        relations, parts = _described(plans, written)
+        beginnings = [relation for relation in relations if not relation.needs]
+        beginnings.sort(key=lambda relation: self.rows(self.physical(relation.plan)))
         if len(relations) > FEW_RELATIONS:
             beginnings = beginnings[:BEGINNINGS_MAX]
         best: logical.Plan | None = None
         least = inf
         for first in beginnings:
-            plan = self._joined_from(first, None, relations, parts, goal, least)
+            others = [relation for relation in relations if relation is not first]
+            plan = self._joined_from(self._begin(self.physical(first.plan), first.ids, parts), others, goal, least)
             if plan is not None and (cost := self.cost(plan).partial(goal.part)) < least:
                 best, least = plan, cost
         assert best is not None
@@ -184,7 +245,9 @@ class JoinPlanner(Estimates):
     ) -> logical.Plan:
         """Inner-join all other relations to `first`, preserving the order of `start`, its physical plan."""
         goal = JoinGoal(self._part(wanted, relations, parts), ordered=True)
-        joined = self._joined_from(first, start, relations, parts, goal)
+        described, conditions = _described(relations, parts, start)
+        others = [relation for relation in described if relation.plan is not first]
+        joined = self._joined_from(self._begin(start, produced_columns(start), conditions), others, goal)
         assert joined is not None
         return joined
 
@@ -206,85 +269,62 @@ class JoinPlanner(Estimates):
         return bool(references(relation) & everything - produced_columns(relation))
 
     def _joined_from(
-        self,
-        first: logical.Plan,
-        start: logical.Plan | None,
-        relations: Sequence[logical.Plan],
-        parts: list[logical.Expression],
-        goal: JoinGoal,
-        cost_max: float = inf,
+        self, joined: _Joined, waiting: list[_Relation], goal: JoinGoal, cost_max: float = inf
     ) -> logical.Plan | None:
-        """Join the relations greedily, starting with `first`. Return None once the cost exceeds `cost_max`."""
-        everything = frozenset().union(
-            *[produced_columns(relation) for relation in relations], produced_columns(start or first)
-        )
-        joined = self._begin(first, start, parts, everything)
-        waiting = [relation for relation in relations if relation is not first]
+        """Join the relations in `waiting` greedily, and empty it. Return None once the cost exceeds `cost_max`."""
         while waiting:
-            options = [
-                (self._joined_with(joined, item, everything, goal), item)
-                for item in joined.next_ones(waiting, everything)
-            ]
+            options = [(self._joined_with(joined, item, goal), item) for item in joined.next_ones(waiting)]
             joined, relation = min(options, key=lambda found: found[0].cost)
             if self.cost(joined.plan).partial(goal.part) > cost_max:
                 return None
-            waiting = [item for item in waiting if item is not relation]
-        return filtered(joined.plan, self.expressions(tuple(joined.parts)))
+            waiting.remove(relation)
+        return self._finished(joined)
 
-    def _begin(
-        self,
-        first: logical.Plan,
-        start: logical.Plan | None,
-        parts: Sequence[logical.Expression],
-        everything: frozenset[int],
-    ) -> _Joined:
-        have = produced_columns(first if start is None else start)
-        now, rest = usable([*parts, *implied(parts)], have, everything)
-        plan = self.physical(first) if start is None else start
+    def _begin(self, plan: logical.Plan, have: frozenset[int], parts: Sequence[_Condition]) -> _Joined:
+        now, rest = _ready(parts, have)
         return _Joined(filtered(plan, self.expressions(tuple(now))), have, now, rest, 0.0)
 
-    def _joined_with(
-        self, joined: _Joined, relation: logical.Plan, everything: frozenset[int], goal: JoinGoal
-    ) -> _Joined:
+    def _finished(self, joined: _Joined) -> logical.Plan:
+        return filtered(joined.plan, self.expressions(tuple([part.expression for part in joined.parts])))
+
+    def _joined_with(self, joined: _Joined, relation: _Relation, goal: JoinGoal) -> _Joined:
         """Extend a partial join by one relation."""
-        have = joined.have | produced_columns(relation)
-        now, rest = usable(joined.parts, have, everything)
+        have = joined.have | relation.ids
+        now, rest = _ready(joined.parts, have)
         now = independent(now, joined.applied)
-        columns = (*joined.plan.columns, *relation.columns)
-        lateral = bool(references(relation) & everything - produced_columns(relation))
-        plan = self.join(JoinStep("inner", joined.plan, relation, now, columns), lateral, goal)
+        columns = joined.plan.columns + relation.plan.columns
+        plan = self.join(JoinStep("inner", joined.plan, relation.plan, now, columns), bool(relation.needs), goal)
         cost = self.cost(plan).partial(goal.part) + self.rows(plan) * goal.part
-        return _Joined(plan, have, [*joined.applied, *now], rest, cost)
+        return _Joined(plan, have, joined.applied + now, rest, cost)
 
     def _searched(
-        self, relations: Sequence[logical.Plan], parts: Sequence[logical.Expression], goal: JoinGoal, cost_max: float
+        self, relations: Sequence[_Relation], parts: Sequence[_Condition], goal: JoinGoal, cost_max: float
     ) -> logical.Plan | None:
         """Find the cheapest join order by dynamic programming, or return None if all exceed `cost_max`.
 
         The search keeps the best plan for each set of relations (Selinger et al., "Access path selection in a
         relational database management system", 1979).
         """
-        everything = frozenset().union(*[produced_columns(relation) for relation in relations])
         best = {
-            1 << place: self._begin(relation, None, parts, everything)
+            1 << place: self._begin(self.physical(relation.plan), relation.ids, parts)
             for place, relation in enumerate(relations)
-            if not self.depends(relation, relations)
+            if not relation.needs
         }
         for _ in relations[1:]:
             larger: dict[int, _Joined] = {}
             for places, joined in best.items():
                 waiting = [relation for place, relation in enumerate(relations) if not places >> place & 1]
-                for relation in joined.next_ones(waiting, everything):
-                    found = self._joined_with(joined, relation, everything, goal)
+                for relation in joined.next_ones(waiting):
+                    found = self._joined_with(joined, relation, goal)
                     if self.cost(found.plan).partial(goal.part) >= cost_max:
                         continue
-                    place = next(place for place, item in enumerate(relations) if item is relation)
+                    place = relations.index(relation)
                     known = larger.get(places | 1 << place)
                     if known is None or found.cost < known.cost:
                         larger[places | 1 << place] = found
             best = larger
         whole = next(iter(best.values()), None)
-        return None if whole is None else filtered(whole.plan, self.expressions(tuple(whole.parts)))
+        return None if whole is None else self._finished(whole)
 
     def _outer_join(self, node: logical.Join, wanted: float | None) -> logical.Plan:
         kind, left, right = node.kind, node.left, node.right
@@ -325,18 +365,31 @@ class JoinPlanner(Estimates):
         """Choose the cheapest method for one join."""
         if lateral:
             return self._lateral_join(step, goal)
-        planned_right = self.physical(step.right)
-        rows = self.joined(step.kind, step.left, planned_right, step.conditions)
-        plans = [self._joined_in_memory(step, planned_right, goal)]
-        if step.kind in ("inner", "left", "semi", "anti") and ENABLED.index_joins:
-            looped = self._index_loop(step)
-            if looped is None and self._is_worth_a_loop(self.rows(step.left) * goal.part, planned_right):
-                looped = self._subplan_loop(step)
-            if looped is not None:
-                plans.append(looped)
-        for plan in plans:
-            self.note(plan, rows)
-        return min(reversed(plans), key=lambda plan: self.cost(plan).partial(goal.part))
+        side = self._right_side(step)
+        rows = self.joined(step.kind, step.left, side.plan, step.conditions)
+        looped = None if side.looked_up is None else self._loop(step, side.looked_up)
+        if looped is None and _may_loop(step) and self._is_worth_a_loop(self.rows(step.left) * goal.part, side.plan):
+            looped = self._subplan_loop(step)
+        if looped is None:
+            return self.note(self._joined_in_memory(step, side, goal), rows)
+        cost = self.cost(self.note(looped, rows)).partial(goal.part)
+        if cost <= self.cost(side.plan).total:
+            return looped  # A join in memory would read the whole right side.
+        in_memory = self.note(self._joined_in_memory(step, side, goal), rows)
+        return looped if cost <= self.cost(in_memory).partial(goal.part) else in_memory
+
+    def _right_side(self, step: JoinStep) -> _RightSide:
+        """Analyze the right side and the conditions of a join, unless an earlier join order has done so."""
+        used = references(step.right).union(*map(references, step.conditions))
+        outer = produced_columns(step.left) & used
+        key = id(step.right), step.kind, outer, self._may_look_up, *map(id, step.conditions)
+        side = self._sides.get(key)
+        if side is None:
+            plan = self.physical(step.right)
+            keys = equalities(step.conditions, outer, produced_columns(plan))
+            side = _RightSide(step, plan, keys, self._index_lookup(step, outer) if _may_loop(step) else None)
+            self._sides[key] = side
+        return side
 
     def _lateral_join(self, step: JoinStep, goal: JoinGoal) -> logical.Plan:
         if step.kind != "inner":
@@ -345,16 +398,15 @@ class JoinPlanner(Estimates):
         flat = self._without_lateral(step, goal) if ENABLED.lateral_flattening else None
         return flat or self._loop(step, self.physical(filtered(step.right, step.conditions)))
 
-    def _joined_in_memory(self, step: JoinStep, right: logical.Plan, goal: JoinGoal) -> logical.Plan:
-        """Build a hash join with the physical plan `right`, or a nested loop if there is no equality condition."""
-        kind, left, conditions, columns = step.kind, step.left, step.conditions, step.columns
-        left_ids, right_ids = produced_columns(left), produced_columns(right)
-        left_keys, right_keys, types, residual = equalities(conditions, left_ids, right_ids)
-        may_swap = kind == "inner" and not goal.ordered and goal.part == 1.0
+    def _joined_in_memory(self, step: JoinStep, side: _RightSide, goal: JoinGoal) -> logical.Plan:
+        """Build a hash join, or a nested loop if there is no equality condition."""
+        kind, left, right, conditions, columns = step.kind, step.left, side.plan, step.conditions, step.columns
+        left_keys, right_keys, types, residual = side.keys
+        may_swap = _may_swap(step, goal)
         left_rows, right_rows = self.rows(left), self.rows(right)
         if not left_keys or not (ENABLED.hash_joins or kind == "full"):
             condition = conjunction(self.expressions(tuple(conditions)))
-            if kind == "full" and condition is not None and references(condition) & (left_ids | right_ids):
+            if kind == "full" and references(condition) & (produced_columns(left) | produced_columns(right)):
                 raise SqlError(
                     "0A000", "FULL JOIN is only supported with merge-joinable or hash-joinable join conditions"
                 )
@@ -373,9 +425,7 @@ class JoinPlanner(Estimates):
             right_keys=self.expressions(tuple(right_keys)),
             key_types=tuple(types),
             residual=conjunction(self.expressions(tuple(residual))),
-            unique=ENABLED.unique_joins
-            and kind not in ("right", "full")
-            and is_unique(right, right_keys, self.catalog),
+            unique=ENABLED.unique_joins and kind not in ("right", "full") and is_unique(right, right_keys, self),
         )
 
     def _without_lateral(self, step: JoinStep, goal: JoinGoal) -> logical.Plan | None:
@@ -402,8 +452,8 @@ class JoinPlanner(Estimates):
         shown = [computed.get(column.id) or reference_to(column) for column in columns]
         return logical.Project(columns=columns, input=joined, expressions=self.expressions(tuple(shown)))
 
-    def _index_loop(self, step: JoinStep) -> logical.Plan | None:
-        """Plan an index nested loop, or return None if no access path uses the left side's values."""
+    def _index_lookup(self, step: JoinStep, outer: frozenset[int]) -> logical.Plan | None:
+        """Plan the right side of an index nested loop, or return None if no access path uses the `outer` columns."""
         projections: list[logical.Project] = []
         scan, joining = step.right, step.conditions
         own: list[logical.Expression] = []
@@ -418,26 +468,25 @@ class JoinPlanner(Estimates):
             joining = [walk.substitute(condition, replacements) for condition in joining]
             projections.append(scan)
             scan = scan.input
-        if any(walk.is_volatile(part) for part in own):
+        if any(map(walk.is_volatile, own)):
             return None
         every = [*own, *joining]  # the right side's own conditions go first, since they include row-level security
         if isinstance(scan, logical.VirtualScan):
             looked_up = self.with_lookup_key(scan, joining)
             if looked_up is None:
                 return None
-            return self._loop(step, filtered(looked_up, self.expressions(tuple(every))), projections)
+            return self._projected(filtered(looked_up, self.expressions(tuple(every))), projections)
         if not isinstance(scan, logical.Scan):
             return None
-        outer = produced_columns(step.left)
         found = [
             candidate
             for candidate in candidates(scan, every, self.statistics.rows(scan.table), self)
-            if candidate.path.unique or any(references(item) & outer for item in candidate.path.expressions)
+            if candidate.path.unique or references(candidate.path) & outer
         ]
         best = min(found, key=lambda item: item.cost, default=None)
         if best is None:
             return None
-        return self._loop(step, self.with_path(scan, every, best.path, best.answered), projections)
+        return self._projected(self.with_path(scan, every, best.path, best.answered), projections)
 
     def _subplan_loop(self, step: JoinStep) -> logical.Plan | None:
         """Plan a union, grouping or join on the right side for each left row, with the conditions pushed into it."""
@@ -446,7 +495,7 @@ class JoinPlanner(Estimates):
             return None
         nodes = list(walk.walk((right, tuple(conditions))))
         if not any(isinstance(item, _PASS_CONDITIONS) for item in nodes):
-            return None  # `_index_loop` already covered this case
+            return None  # `_index_lookup` already covered this case
         if any(isinstance(item, _NOT_REPEATED) for item in nodes) or walk.is_volatile((right, tuple(conditions))):
             return None
         if separates_equal_values(tuple(conditions), produced_columns(right)):
@@ -454,16 +503,28 @@ class JoinPlanner(Estimates):
         inner = self.for_each_row(right, conditions)
         return None if inner is None else self._loop(step, inner)
 
-    def _loop(self, step: JoinStep, inner: logical.Plan, projections: Sequence[logical.Project] = ()) -> NestedLoop:
-        """Build a nested loop that runs `inner` and its projections for each left row."""
+    def _projected(self, plan: logical.Plan, projections: Sequence[logical.Project]) -> logical.Plan:
+        """Put copies of the projections, which are listed from the top down, above a physical plan."""
         for projection in reversed(projections):
-            inner = replace(projection, input=inner, expressions=self.expressions(projection.expressions))
+            plan = replace(projection, input=plan, expressions=self.expressions(projection.expressions))
+        return plan
+
+    def _loop(self, step: JoinStep, inner: logical.Plan) -> NestedLoop:
+        """Build a nested loop that runs `inner` for each left row."""
         return NestedLoop(
             columns=step.columns, kind=step.kind, left=step.left, right=inner, condition=None, lateral=True
         )
 
 
-def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
+def _may_loop(step: JoinStep) -> bool:
+    return step.kind in ("inner", "left", "semi", "anti") and ENABLED.index_joins
+
+
+def _may_swap(step: JoinStep, goal: JoinGoal) -> bool:
+    return step.kind == "inner" and not goal.ordered and goal.part == 1.0
+
+
+def joins_each_once(node: logical.Plan, estimates: Estimates) -> bool:
     """Check whether a node is an inner join, or a semi join with at most one match per left row.
 
     Such a semi join returns the same rows as an inner join.
@@ -475,38 +536,35 @@ def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
     if references(node.right) & produced_columns(node.left) or not ENABLED.unique_joins:
         return False
     _, keys, _, _ = equalities(conjuncts(node.condition), produced_columns(node.left), produced_columns(node.right))
-    return bool(keys) and is_unique(node.right, keys, catalog)
+    return bool(keys) and is_unique(node.right, keys, estimates)
 
 
 def flatten_inner_joins(
-    node: logical.Join, conditions: Sequence[logical.Expression], catalog: Catalog | None
+    node: logical.Join, conditions: Sequence[logical.Expression], estimates: Estimates
 ) -> tuple[list[logical.Plan], list[logical.Expression], list[logical.Expression]]:
     """Flatten inner joins into (relations, join conditions, volatile conditions that must stay above)."""
     relations: list[logical.Plan] = []
     parts = list(conditions)
-
-    def take(item: logical.Plan) -> None:
-        if isinstance(item, logical.Join) and joins_each_once(item, catalog):
-            parts.extend(conjuncts(item.condition))
-            take(item.left)
-            take(item.right)
-        elif isinstance(item, logical.Filter) and not item.security and joins_each_once(item.input, catalog):
-            parts.extend(conjuncts(item.condition))
-            take(item.input)
+    waiting: list[logical.Plan] = [node]
+    while waiting:
+        item = waiting.pop()
+        if isinstance(item, logical.Join) and joins_each_once(item, estimates):
+            parts += conjuncts(item.condition)
+            waiting += item.right, item.left
+        elif isinstance(item, logical.Filter) and not item.security and joins_each_once(item.input, estimates):
+            parts += conjuncts(item.condition)
+            waiting.append(item.input)
         else:
             relations.append(item)
-
-    take(node)
     fixed = [part for part in parts if walk.is_volatile(part)]
-    return relations, [part for part in parts if not any(part is item for item in fixed)], fixed
+    return relations, [part for part in parts if not walk.is_volatile(part)], fixed
 
 
 def usable(
     parts: Sequence[logical.Expression], have: frozenset[int], everything: frozenset[int]
 ) -> tuple[list[logical.Expression], list[logical.Expression]]:
     """Split conditions into (those that the columns in `have` suffice to evaluate, the rest)."""
-    now = [part for part in parts if references(part) & everything <= have]
-    return now, [part for part in parts if not any(part is item for item in now)]
+    return split(parts, lambda part: references(part) & everything <= have)
 
 
 def equalities(
@@ -537,7 +595,7 @@ def equalities(
     return left_keys, right_keys, types, residual
 
 
-def is_single(node: logical.Plan, catalog: Catalog | None) -> bool:
+def is_single(node: logical.Plan, estimates: Estimates) -> bool:
     """Check whether a relation is known to have at most one row."""
     fixed: list[logical.Expression] = []
     while isinstance(node, logical.Filter | logical.Project):
@@ -546,10 +604,10 @@ def is_single(node: logical.Plan, catalog: Catalog | None) -> bool:
         node = node.input
     if isinstance(node, logical.Aggregate):
         return not node.keys and node.grouping_sets is None
-    return isinstance(node, logical.OneRow) or (bool(fixed) and is_unique(node, fixed, catalog))
+    return isinstance(node, logical.OneRow) or (bool(fixed) and is_unique(node, fixed, estimates))
 
 
-def is_unique(node: logical.Plan, keys: Sequence[logical.Expression], catalog: Catalog | None) -> bool:
+def is_unique(node: logical.Plan, keys: Sequence[logical.Expression], estimates: Estimates) -> bool:
     """Check whether `keys` is known to be unique among the node's rows, ignoring NULLs."""
     wanted = [stripped(key) for key in keys]
     while isinstance(node, logical.Filter | logical.Project | logical.Sort):
@@ -558,7 +616,7 @@ def is_unique(node: logical.Plan, keys: Sequence[logical.Expression], catalog: C
             wanted = [stripped(walk.substitute(key, replacements)) for key in wanted]
         node = node.input
     if isinstance(node, logical.Scan):
-        for shape in shapes(node, catalog):
+        for shape in estimates.shapes(node):
             if shape.unique and not shape.predicate and all(part in wanted for part in shape.expressions):
                 return True
         return False

@@ -68,7 +68,7 @@ def may_substitute(tree: object, replacements: dict[int, logical.Expression]) ->
 
     A comparison with an outer column may have passed such a barrier, because reading a column cannot fail.
     """
-    barriers = [item for item in walk.walk(tree) if isinstance(item, logical.Filter) and item.security]
+    barriers = [item for item in walk.find(tree, logical.Filter) if item.security]
     return all(
         is_leakproof(replacements[each]) for item in barriers for each in walk.references(item) & replacements.keys()
     )

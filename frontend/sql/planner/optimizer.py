@@ -39,13 +39,15 @@ from frontend.sql.planner.access_paths import (
     Candidate,
     candidates,
     filtered,
+    has_subquery,
     implies_index_predicate,
     ordered_path,
+    reference_to,
     varying_keys,
     virtual_key,
     virtual_path,
 )
-from frontend.sql.planner.cost import RECURSION, SMALL_ROWS, reference_to
+from frontend.sql.planner.cost import RECURSION, SMALL_ROWS
 from frontend.sql.planner.ctes import inline_limited_cte
 from frontend.sql.planner.joins import (
     JoinGoal,
@@ -173,7 +175,6 @@ class Planner(JoinPlanner):
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         super().__init__(catalog, statistics, probes)
         self._planned: dict[tuple[int, bool], tuple[logical.Plan, logical.Plan]] = {}
-        self._may_look_up = True
         self._replanned = 0
 
     # ── the walk ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -248,7 +249,7 @@ class Planner(JoinPlanner):
 
     def expressions(self, node: Any) -> Any:
         """Return the expressions with physical plans for their subqueries."""
-        return walk.rewrite(node, self._planned_subquery) if self.has_subqueries else node
+        return walk.rewrite(node, self._planned_subquery) if self.has_subqueries and has_subquery(node) else node
 
     def _planned_subquery(self, expression: logical.Expression) -> logical.Expression | None:
         if not isinstance(expression, walk.SUBQUERIES):
@@ -304,6 +305,8 @@ class Planner(JoinPlanner):
 
     def _cheapest(self, plans: Sequence[logical.Plan], wanted: float | None) -> logical.Plan:
         """Return the plan that is cheapest for the first `wanted` rows (None: all). Ties go to the first."""
+        if len(plans) == 1:
+            return plans[0]
         part = 1.0 if wanted is None else min(wanted / max(self.rows(plans[0]), 1.0), 1.0)
         return min(plans, key=lambda plan: self.cost(plan).partial(part))
 
@@ -365,7 +368,8 @@ class Planner(JoinPlanner):
         path: AccessPath,
         answered: Sequence[logical.Expression],
     ) -> logical.Plan:
-        rest = [condition for condition in conditions if not any(condition is item for item in answered)]
+        done = {*map(id, answered)}
+        rest = [condition for condition in conditions if id(condition) not in done]
         found = replace(scan, path=self.expressions(path), repeated=self._repeated(scan))
         return self._guarded(found, conditions, path.conditions, rest)
 
@@ -381,10 +385,14 @@ class Planner(JoinPlanner):
         A lookup computes its keys before any filter runs, which can fail in `o.kind = 'n' AND t.id = o.value::int`.
         Earlier conditions on the outer row are therefore tested before the lookup.
         """
-        fallible = [place for place, part in enumerate(conditions) if part in keyed and not is_leakproof(part)]
+        fallible = [
+            place for place, part in enumerate(conditions) if place and part in keyed and not is_leakproof(part)
+        ]
+        if not fallible:
+            return filtered(lookup, self.expressions(tuple(rest)))
         guards = [
             part
-            for part in conditions[: max(fallible, default=0)]
+            for part in conditions[: fallible[-1]]
             if (used := walk.free_columns(part)) and not used & produced_columns(lookup) and not walk.is_volatile(part)
         ]
         plan = filtered(lookup, self.expressions(tuple([part for part in rest if part not in guards])))
@@ -396,13 +404,13 @@ class Planner(JoinPlanner):
 
         See `frontend.sql.executor.numeric_cache`.
         """
-        if self.statistics.rows(scan.table) < SMALL_ROWS or not ENABLED.numeric_cache:
-            return frozenset()
         numbers = [
             attribute
             for column, attribute in zip(scan.columns, scan.attributes, strict=True)
             if column.type == oids.NUMERIC and attribute > 0
         ]
+        if not numbers or self.statistics.rows(scan.table) < SMALL_ROWS or not ENABLED.numeric_cache:
+            return frozenset()
         known = [(attribute, self.statistics.column(scan.table, attribute)) for attribute in numbers]
         return frozenset(
             [attribute for attribute, column in known if column is not None and column.distinct < VALUES_MAX]
@@ -596,7 +604,7 @@ class Planner(JoinPlanner):
         self, source: logical.Plan, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
         """Plan `source` so that it yields rows ordered by `keys` without an added sort, or return None."""
-        if walk.is_volatile(tuple(keys)):
+        if any(walk.is_volatile(key.expression) for key in keys):
             return None
         if isinstance(source, logical.Project | logical.ProjectSet) and not may_substitute(
             tuple(keys), walk.computed_columns(source)
@@ -682,8 +690,9 @@ class Planner(JoinPlanner):
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
         plans = []
+        own = produced_columns(scan)
         for shape in self.shapes(scan):
-            if not implies_index_predicate(shape, conditions, produced_columns(scan), self):
+            if not implies_index_predicate(shape, conditions, own, self):
                 continue
             candidate = found.get(id(shape.index))
             path = ordered_path(shape, keys, candidate)
@@ -723,11 +732,11 @@ class Planner(JoinPlanner):
             return filtered(joined, self.expressions(tuple(conditions)))
         if node.kind != "inner":
             return None
-        relations, parts, fixed = flatten_inner_joins(node, conditions, self.catalog)
+        relations, parts, fixed = flatten_inner_joins(node, conditions, self)
         first = next((relation for relation in relations if used <= produced_columns(relation)), None)
         if first is None or self.depends(first, relations):
             return None
-        single = next((item for item in relations if item is not first and is_single(item, self.catalog)), None)
+        single = next((item for item in relations if item is not first and is_single(item, self)), None)
         if single is not None and not self.depends(single, relations):
             # Joining a single row first does not change the order, and may supply the scan's start key.
             everything = frozenset().union(*[produced_columns(relation) for relation in relations])
@@ -828,14 +837,15 @@ def _may_fail_early(node: logical.Plan, outer: frozenset[int]) -> bool:
 
 def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
     """Check whether an ordered plan relies on finding matches early while the alternative reads only matches."""
-    scans = [item for item in walk.walk(alternative, logical.Expression) if isinstance(item, logical.Scan)]
-    is_filtered = any(isinstance(item, logical.Filter) for item in walk.walk(ordered, logical.Expression))
-    return is_filtered and all(scan.path is not None for scan in scans)
+    if not any(isinstance(item, logical.Filter) for item in walk.plans_in(ordered)):
+        return False
+    return all(item.path is not None for item in walk.plans_in(alternative) if isinstance(item, logical.Scan))
 
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:
     """Return the columns in a condition that come from neither the relation nor one of its subqueries."""
-    return references(condition) - own - walk.defined_columns(condition)
+    outside = references(condition) - own
+    return outside and outside - walk.defined_columns(condition)
 
 
 def _is_exact(key: logical.SortKey) -> bool:

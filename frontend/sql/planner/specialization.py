@@ -17,6 +17,8 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.types import oids
 
+_FOLDED = (logical.BooleanOperation, logical.CaseExpression, logical.Coalesce)
+
 
 def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
     """Simplify conditions such as `$1 IS NULL OR owner = $1` for particular parameter values.
@@ -33,7 +35,7 @@ def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
         folded = _folded(node.condition, probes)
         return node if folded is node.condition else dataclasses.replace(node, condition=folded)
 
-    if not walk.contains(plan, (logical.BooleanOperation, logical.CaseExpression, logical.Coalesce)):
+    if not walk.contains(plan, _FOLDED):
         return plan
     return walk.rewrite_plans(plan, in_node, subqueries=True)
 
@@ -58,7 +60,7 @@ def _folded(condition: logical.Expression, probes: Probes) -> logical.Expression
         # Do not descend into other nodes: they may supply CaseValues, which have no meaning outside them.
         return None if isinstance(item, logical.Call | logical.Not | logical.Cast) else item
 
-    return walk.rewrite(condition, fold)
+    return walk.rewrite(condition, fold) if walk.contains(condition, _FOLDED) else condition
 
 
 def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expression], probes: Probes) -> logical.Plan:
@@ -66,7 +68,9 @@ def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expres
 
     For example, `doc ->> $1` becomes `doc ->> 'kind'` if `probes` knows that $1 is 'kind' in every run of this plan.
     """
-    patterns = [item for item in indexed if walk.contains(item, logical.Constant)]
+    patterns = [
+        item for item in indexed if type(item) is not logical.ColumnRef and walk.contains(item, logical.Constant)
+    ]
     if not patterns:
         return plan
 
@@ -102,6 +106,4 @@ def _unify(given: Any, pattern: Any, pairs: list[tuple[logical.Expression, logic
 
 
 def _is_value(expression: logical.Expression) -> bool:
-    return is_known_at_start(expression, immutable=True) and not any(
-        isinstance(item, logical.CaseValue) for item in walk.walk(expression)
-    )
+    return is_known_at_start(expression, immutable=True) and not walk.contains(expression, logical.CaseValue)
