@@ -12,7 +12,10 @@ import json
 import re
 from collections.abc import Callable
 from dataclasses import replace
+from decimal import Decimal
 from typing import Any
+
+import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import joined
@@ -293,6 +296,8 @@ class _Checker:
 # ordering
 
 _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
+_RANKS = {type(None): _NULL, str: _STRING, int: _NUMBER, Decimal: _NUMBER, bool: _BOOLEAN, list: _ARRAY, dict: _OBJECT}
+_decode = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
 def jsonb_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, ...]:
@@ -304,10 +309,58 @@ def jsonb_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, .
     Args:
         string_key: The sort key of strings and of object keys.
     """
-    if text[-1].isdigit():
-        return _NUMBER, parse_numeric(text)
-    value = _DECODER.decode(text)
-    return (-1,) if value == [] else _key(value, string_key)
+    if text == "[]":
+        return (-1,)
+    key: list[Any] = []
+    _extend_key(key, _decoded(text), string_key)
+    return tuple(key)
+
+
+def compare_jsonb(left: str, right: str) -> int:
+    """Return -1, 0 or 1 by the order of `jsonb_key`, without looking at the values after the first difference."""
+    if "[]" in (left, right):
+        return (right == "[]") - (left == "[]")
+    return _compare(_decoded(left), _decoded(right))
+
+
+def _decoded(text: str) -> Any:
+    """Parse jsonb text into Python's types, with int or Decimal for numbers. Keys stay in their canonical order."""
+    try:
+        return _decode(text)
+    except msgspec.DecodeError:  # an integer of thousands of digits
+        return json.loads(text, parse_int=Decimal, parse_float=Decimal)
+
+
+def _extend_key(key: list[Any], value: Any, string_key: Callable[[str], Any]) -> None:
+    """Append a value's rank and contents. The key can be flat, because a container's size precedes its members."""
+    rank = _RANKS[type(value)]
+    if rank == _OBJECT:
+        key += rank, len(value)
+        for name, item in value.items():
+            key.append(string_key(name))
+            _extend_key(key, item, string_key)
+    elif rank == _ARRAY:
+        key += rank, len(value)
+        for item in value:
+            _extend_key(key, item, string_key)
+    else:
+        key += rank, string_key(value) if rank == _STRING else value
+
+
+def _compare(left: Any, right: Any) -> int:
+    rank, other = _RANKS[type(left)], _RANKS[type(right)]
+    if rank != other:
+        return -1 if rank < other else 1
+    if rank < _ARRAY:
+        return 0 if left == right else -1 if left < right else 1
+    if len(left) != len(right):
+        return -1 if len(left) < len(right) else 1
+    for one, two in zip(left, right, strict=True):
+        if rank == _OBJECT and one != two:
+            return -1 if one < two else 1
+        if order := _compare(left[one], right[two]) if rank == _OBJECT else _compare(one, two):
+            return order
+    return 0
 
 
 _ENDS_IN_ZERO = re.compile(r"\.[0-9]*0(?![0-9])")
@@ -334,21 +387,6 @@ def jsonb_equal(left: str, right: str) -> bool:
     # Most unequal values differ early, and before either has a fraction.
     one, other = left[:_COMPARED_START].partition(".")[0], right[:_COMPARED_START].partition(".")[0]
     return (one.startswith(other) or other.startswith(one)) and jsonb_equality_key(left) == jsonb_equality_key(right)
-
-
-def _key(value: Any, string_key: Callable[[str], Any]) -> tuple[Any, ...]:
-    if isinstance(value, JsonNumber):
-        return _NUMBER, parse_numeric(value)
-    if isinstance(value, str):
-        return _STRING, string_key(value)
-    if value is None:
-        return (_NULL,)
-    if isinstance(value, bool):
-        return _BOOLEAN, value
-    if isinstance(value, dict):
-        names = sorted(value, key=key_order)
-        return _OBJECT, len(value), tuple((string_key(name), _key(value[name], string_key)) for name in names)
-    return _ARRAY, len(value), tuple(_key(item, string_key) for item in value)
 
 
 def _json_input(text: str) -> str:

@@ -32,7 +32,7 @@ from frontend.types.datetime import (
 from frontend.types.datetime_types import timetz_key
 from frontend.types.floats import float_key
 from frontend.types.interval import interval_key
-from frontend.types.json_types import jsonb_equal, jsonb_key
+from frontend.types.json_types import compare_jsonb, jsonb_equal, jsonb_key
 from frontend.types.numeric import numeric_key
 from frontend.types.registry import hash_key, sort_key
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
@@ -161,6 +161,8 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
         scalar(name, inline=template)(_by_key(compare, bpchar_key))
     elif pair == {oids.JSONB} and symbol in ("=", "<>"):
         scalar(name)(jsonb_equal if symbol == "=" else lambda one, other: not jsonb_equal(one, other))
+    elif pair == {oids.JSONB}:
+        scalar(name)(lambda one, other: compare(compare_jsonb(one, other), 0))
     elif left == right and left in _KEYS:
         scalar(name)(_by_key(compare, _KEYS[left]))
     elif pair <= _DATETIME_TYPES:

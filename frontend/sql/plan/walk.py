@@ -175,6 +175,13 @@ def find(node: object, kind: type | tuple[type, ...]) -> list[Any]:
     return [*_instances(_nodes(node), kind)]
 
 
+def find_outside_subqueries(node: object, kind: type[logical.Plan]) -> list[Any]:
+    """Return the plan nodes of a class in the tree, without those in the subqueries of expressions."""
+    if contains(node, SUBQUERIES):
+        return [item for item in _walk_until(node, logical.Expression) if isinstance(item, kind)]
+    return find(node, kind)
+
+
 def walk_local(node: object) -> Iterator[logical.Expression]:
     """Yield every expression in the tree, without entering plans such as those of subqueries."""
     return (item for item in walk(node, logical.Plan) if isinstance(item, logical.Expression))

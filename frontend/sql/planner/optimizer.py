@@ -837,9 +837,9 @@ def _may_fail_early(node: logical.Plan, outer: frozenset[int]) -> bool:
 
 def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
     """Check whether an ordered plan relies on finding matches early while the alternative reads only matches."""
-    if not any(isinstance(item, logical.Filter) for item in walk.plans_in(ordered)):
-        return False
-    return all(item.path is not None for item in walk.plans_in(alternative) if isinstance(item, logical.Scan))
+    return bool(walk.find_outside_subqueries(ordered, logical.Filter)) and all(
+        scan.path is not None for scan in walk.find_outside_subqueries(alternative, logical.Scan)
+    )
 
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:
