@@ -751,8 +751,8 @@ class Settings:
 
     Attributes:
         on_change: Called with (lower-case name, whether it is reported) for every change by SET, RESET or ROLLBACK.
-        version: Counts changes. Values derived from the settings (row encoders, search path) can be cached until it
-            increases.
+        version: Counts changes, except those of an application's own parameters, such as `app.tenant`. Values derived
+            from the other settings (row encoders, search path) can be cached until it increases.
         undo: (lower-case name, previous value, whether LOCAL) for each SET in the current transaction.
         live: Maps a lower-case name to a function that computes the displayed value, for parameters that are not stored
             or are stored in another form.
@@ -926,10 +926,12 @@ class Settings:
         after = self.stored(lowered)
         if before == after:
             return
+        definition = definitions().get(lowered)
+        if definition is None and "." in lowered and not lowered.startswith("plpgsql."):
+            return  # Applications set their own parameters for each request, and nothing is derived from those.
         self.version += 1
         if lowered in TextFormats.NAMES:
             self.formats = TextFormats(self)
-        definition = definitions().get(lowered)
         if definition is not None and self.on_change is not None:
             self.on_change(lowered, definition.reported)
 

@@ -135,15 +135,18 @@ def check_memory_limit(size: int) -> None:
         raise out_of_memory(size, HELD_BYTES_MAX)
 
 
+_NESTED = list, tuple
 _SAMPLE = 64
 
 
 def size_of(value: Any, depth: int = 2) -> int:
     """Estimate the size in bytes of a row or value and its contents, sampling the start of long lists."""
-    if not isinstance(value, list | tuple) or not value:
+    if not isinstance(value, _NESTED) or not value:
         return getsizeof(value)
     sample = value[:_SAMPLE]
-    inner = sum([getsizeof(item) for item in sample] if depth == 0 else [size_of(item, depth - 1) for item in sample])
+    inner = sum(
+        [size_of(item, depth - 1) if depth and isinstance(item, _NESTED) else getsizeof(item) for item in sample]
+    )
     return getsizeof(value) + inner * len(value) // len(sample)
 
 

@@ -1,6 +1,6 @@
 """The declaration and copying of plan and expression nodes.
 
-Hot path: planning a typical query creates about 400 nodes. A frozen dataclass takes four times as long to create as a
+Hot path: planning a typical query creates about 200 nodes. A frozen dataclass takes four times as long to create as a
 plain one, so only the type checker enforces that nodes are immutable.
 """
 

@@ -450,7 +450,7 @@ def candidates(
             candidate = _match_index(shape, conditions, own, table_rows, shares)
             if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
                 found.append(candidate)
-    for shape in shares.shapes(scan, inverted=True) if scan.table.indexes else ():
+    for shape in shares.shapes(scan, inverted=True):
         if implies_index_predicate(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
             found.append(_search(shape, conditions, own, table_rows))
     for condition in conditions:

@@ -131,6 +131,8 @@ class Estimates(SelectivityEstimator):
 
         The result is cached for the scan and its copies with an access path.
         """
+        if inverted and not scan.table.indexes:
+            return ()
         key = id(scan.table), id(scan.columns), id(scan.attributes), inverted
         known = self._shapes.get(key)
         if known is None:

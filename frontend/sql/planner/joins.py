@@ -272,13 +272,13 @@ class JoinPlanner(Estimates):
         self, joined: _Joined, waiting: list[_Relation], goal: JoinGoal, cost_max: float = inf
     ) -> logical.Plan | None:
         """Join the relations in `waiting` greedily, and empty it. Return None once the cost exceeds `cost_max`."""
-        while waiting:
+        while self.cost(joined.plan).partial(goal.part) <= cost_max:
+            if not waiting:
+                return self._finished(joined)
             options = [(self._joined_with(joined, item, goal), item) for item in joined.next_ones(waiting)]
             joined, relation = min(options, key=lambda found: found[0].cost)
-            if self.cost(joined.plan).partial(goal.part) > cost_max:
-                return None
             waiting.remove(relation)
-        return self._finished(joined)
+        return None
 
     def _begin(self, plan: logical.Plan, have: frozenset[int], parts: Sequence[_Condition]) -> _Joined:
         now, rest = _ready(parts, have)

@@ -232,3 +232,14 @@ def test_changes_invoke_the_callback() -> None:
     settings.end_transaction(committed=False)
     assert settings.version > version
     assert changes == [("timezone", True), ("work_mem", False), ("work_mem", False), ("timezone", True)]
+
+
+def test_only_an_applications_own_parameters_leave_derived_values_valid() -> None:
+    settings = Settings()
+    for name, value in (("search_path", "a"), ("boreal.metadata", "a"), ("plpgsql.variable_conflict", "use_column")):
+        before = settings.version
+        settings.set(name, value)
+        assert settings.version > before, name
+    before = settings.version
+    settings.set("app.tenant", "7")
+    assert (settings.version, settings.get("app.tenant")) == (before, "7")
