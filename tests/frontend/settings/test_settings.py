@@ -236,7 +236,7 @@ def test_changes_invoke_the_callback() -> None:
 
 def test_only_an_applications_own_parameters_leave_derived_values_valid() -> None:
     settings = Settings()
-    for name, value in (("search_path", "a"), ("boreal.metadata", "a"), ("plpgsql.variable_conflict", "use_column")):
+    for name, value in (("search_path", "a"), ("boreal.metadata", "{}"), ("plpgsql.variable_conflict", "use_column")):
         before = settings.version
         settings.set(name, value)
         assert settings.version > before, name

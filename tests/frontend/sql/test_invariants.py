@@ -32,6 +32,7 @@ def test_every_field_that_can_hold_a_node_is_traversed() -> None:
         (kind, field.name)
         for kind in NODE_CLASSES
         for field in dataclasses.fields(kind)
+        if field.init
         if names.intersection(re.findall(r"\w+", str(field.type))) and field.name not in walk.child_fields(kind)
     }
     describing: set[tuple[type, str]] = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
@@ -46,6 +47,25 @@ def test_a_copy_of_a_node_does_not_inherit_its_summary() -> None:
     constant = logical.Constant(type=16, value=True)
     for copy in (walk.substitute(negation, {1: constant}), dataclasses.replace(negation, operand=constant)):
         assert (walk.references(copy), walk.contains(copy, logical.Constant)) == (set(), True)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "WITH RECURSIVE r(n) AS (SELECT 1 UNION SELECT n + 1 FROM r) SELECT (SELECT max(id) FROM account), n FROM r",
+        "SELECT owner, rank() OVER (ORDER BY (SELECT 1)) FROM account a JOIN account b USING (owner) WHERE a.id = 1",
+        "UPDATE account SET cents = CASE WHEN id IN (1, 2) THEN 0 END WHERE EXISTS (SELECT FROM account LIMIT 1)",
+    ],
+)
+def test_traversals_agree_with_and_without_summaries(sql: str) -> None:
+    for tree in plans(sql):
+        expected = [*walk.walk(tree, int)]  # With a `stop`, the traversal uses no summaries.
+        for node in [None, *reversed(expected)]:
+            walk.references(node)
+            assert [*map(id, walk.walk(tree))] == [*map(id, expected)]
+        copied = walk.rewrite_plans(tree, lambda node: replace(node, columns=()))
+        outer = [node for node in walk.walk(copied, logical.Expression) if isinstance(node, logical.Plan)]
+        assert not any(node.columns for node in outer)
 
 
 def test_a_subquery_in_an_index_key_is_found() -> None:
