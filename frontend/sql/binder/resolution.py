@@ -12,7 +12,7 @@ second time costs one dictionary lookup.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from frontend.builtin.installed_extensions import extension_operators
@@ -22,7 +22,6 @@ from frontend.errors import SqlError
 from frontend.sql.binder.coercion import can_coerce
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.statement import StatementBinding
-from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
 

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 else:
 
     def replace(node: Node, /, **changes: Any) -> Node:
-        """Return a copy of a node with some fields changed, several times faster than `dataclasses.replace`."""
+        """Return a copy of a node with some fields changed. Unlike `dataclasses.replace`, it is only for nodes."""
         copy = _copiers[type(node)](node)
         for name, value in changes.items():
             setattr(copy, name, value)

@@ -147,8 +147,8 @@ def _instances(nodes: list[Any], kind: type | tuple[type, ...]) -> Iterator[Any]
 class _Summary(Struct):
     """The properties of a tree. `below` omits the root, which would otherwise refer to itself."""
 
-    below: list[Any]
-    classes: frozenset[type]
+    below: tuple[Any, ...]
+    classes: tuple[type, ...]
     references: frozenset[int]
     is_volatile: bool
 
@@ -156,10 +156,10 @@ class _Summary(Struct):
 def _summarize(tree: object) -> _Summary:
     """Compute a summary, and keep it in the root if that is a plan or an expression."""
     nodes = _nodes(tree)
-    classes = frozenset(map(type, nodes))
+    classes = set(map(type, nodes))
     ids = frozenset([item.id for item in nodes if type(item) is logical.ColumnRef])
     has_volatile_call = not classes.isdisjoint(_CALLS) and "v" in map(_volatility, _instances(nodes, _CALLS))
-    summary = _Summary(nodes[1:], classes, ids, has_volatile_call)
+    summary = _Summary(tuple(nodes[1:]), tuple(classes), ids, has_volatile_call)
     if isinstance(tree, Summarized):
         tree.summary = summary  # type: ignore[misc]
     return summary

@@ -16,6 +16,8 @@ import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
+from msgspec import Struct, structs
+
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import as_key, is_key
@@ -113,7 +115,7 @@ class Candidate(NamedTuple):
     answered: tuple[logical.Expression, ...]
 
 
-class KeyShape(NamedTuple):
+class KeyShape(Struct, frozen=True):
     """An index's key, expressed over the column ids of one scan. `index` is None for the primary key."""
 
     index: Index | None
@@ -199,14 +201,14 @@ def _stored_shape(table: Table, index: Index | None, catalog: Catalog | None) ->
 
 def _over_scan(stored: _StoredShape, scan: logical.Scan) -> KeyShape | None:
     """Express a key over the column ids of a scan. Return None if the scan lacks a column of the predicate."""
-    index, expressions, columns, unique, nulls_distinct, predicate = stored.shape
+    shape, predicate = stored.shape, stored.shape.predicate
     if predicate:
         parts = [_renumbered(part, scan) for part in predicate]
         if not all(parts):
             return None
         predicate = tuple(filter(None, parts))
-    expressions = tuple([part and _renumbered(part, scan) for part in expressions])
-    shape = KeyShape(index, expressions, columns, unique, nulls_distinct, predicate)
+    expressions = tuple([part and _renumbered(part, scan) for part in shape.expressions])
+    shape = structs.replace(shape, expressions=expressions, predicate=predicate)
     return _over_keys(shape) if stored.has_collators else shape
 
 
@@ -221,7 +223,7 @@ def _over_keys(shape: KeyShape) -> KeyShape:
     for place, (expression, column) in enumerate(zip(shape.expressions, shape.columns, strict=True)):
         if expression is not None and (collator := _collator(column)) is not None and not collator.is_exact:
             expressions[place], columns[place] = as_key(expression, collator), column._replace(type=oids.BYTEA)
-    return shape._replace(expressions=tuple(expressions), columns=tuple(columns))
+    return structs.replace(shape, expressions=tuple(expressions), columns=tuple(columns))
 
 
 def _renumbered(expression: logical.Expression, scan: logical.Scan) -> logical.Expression | None:

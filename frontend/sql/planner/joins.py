@@ -367,7 +367,7 @@ class JoinPlanner(Estimates):
             return self._lateral_join(step, goal)
         side = self._right_side(step)
         rows = self.joined(step.kind, step.left, side.plan, step.conditions)
-        looped = None if side.looked_up is None else self._loop(step, side.looked_up)
+        looped: logical.Plan | None = side.looked_up and self._loop(step, side.looked_up)
         if looped is None and _may_loop(step) and self._is_worth_a_loop(self.rows(step.left) * goal.part, side.plan):
             looped = self._subplan_loop(step)
         if looped is None:
