@@ -12,7 +12,6 @@ import math
 from collections.abc import Callable, Generator, Hashable, Iterator
 from decimal import Decimal
 from functools import lru_cache
-from importlib import import_module
 from time import monotonic
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -36,8 +35,6 @@ if TYPE_CHECKING:
     from frontend.columnar.splitting import Split
     from frontend.sql.planner.statistics import TableStatistics
     from storage.catalog.dependencies import CatalogDependencies
-
-import_module("sqlglot")  # The first translation would otherwise import it, and stall all sessions meanwhile.
 
 ROWS_MIN = 50_000
 """Subplans over fewer rows are left to the row engine."""

@@ -1,11 +1,14 @@
 """The lexer: converts SQL text to tokens by PostgreSQL's lexical rules.
 
-One regular expression skips white space and finds the next token. It matches words, simple quoted names and
-punctuation completely, and only the start of other tokens, which each have a function. The rules are those of
-PostgreSQL's scan.l:
+sqlglot's compiled tokenizer splits the text into raw tokens, and this module combines them into PostgreSQL's tokens.
+The sqlglot dialect is a subclass of its Postgres dialect with an empty keyword table and one token per punctuation
+character. A raw token is therefore a run of word characters, a quoted string or identifier with its quotes, a
+dollar-quoted string, a run of digits, or one punctuation character. Comments, including nested ones, are dropped.
+sqlglot's other processing (canonical keywords, merged words, decoded escapes) is not used because it would lose the
+original spelling. The raw tokens are then combined as in PostgreSQL's scan.l:
 
-    text     select   E'a\\n'   1.5e3     <@>   ::   "Int4"
-    tokens   select   STRING   DECIMAL   OP    ::   IDENT
+    raw      select   E'a\\n'   1 . 5e3    <  @  >   ::   "Int4"
+    tokens   select   STRING   DECIMAL    OP        ::   IDENT
 
 - Adjacent operator characters form the longest operator. A trailing + or - is split off unless the operator
   contains one of ~ ! @ # ^ & | ` ? %.
@@ -14,13 +17,18 @@ PostgreSQL's scan.l:
 - Unquoted names are folded to lower case (ASCII only) and truncated to 63 bytes.
 
 A token's type is a string: the keyword itself for an unquoted keyword, the punctuation itself, or one of IDENT, STRING,
-INTEGER, DECIMAL, BIT, PARAMETER, OP and EOF.
+INTEGER, DECIMAL, BIT, PARAMETER, OP and EOF. Lexing costs about 0.6 µs per token, two thirds of it in sqlglot.
 """
 
 from __future__ import annotations
 
 import re
 from typing import NoReturn
+
+from sqlglot import tokens as sqlglot_tokens
+from sqlglot.dialects.postgres import Postgres
+from sqlglot.errors import TokenError
+from sqlglot.tokenizer_core import TokenType
 
 from frontend.builtin.keywords import KEYWORDS
 from frontend.errors import SqlError
@@ -31,48 +39,83 @@ DIGITS_MAX = 3000
 """Maximum length of a hexadecimal, octal or binary integer, or of a parameter number. Python limits the length of the
 integers that it converts to and from text.
 """
+CHUNK_CHARACTERS = 8192
+"""Number of characters passed to sqlglot per call. A call takes a few milliseconds and blocks the whole process."""
+_CHUNK_OVERLAP_TOKENS = 8
+"""Number of raw tokens at the end of a chunk that may be wrong because the chunk ends in the middle of a token."""
 LOOKAHEAD_MAX = 4
 """Number of EOF tokens appended to the token list, so that the parser can look this far ahead without bounds checks."""
+OPERATOR_CHARACTERS = frozenset("~!@#^&|`?+-*/%<>=")
 _KEEPS_TRAILING_SIGN = frozenset("~!@#^&|`?%")
+_PUNCTUATION = "!\"#%&'()*+,-./:;<=>?@[\\]^`{|}~\x7f"
 _OWN_TYPE = frozenset(("+", "-", "*", "/", "%", "^", "<", ">", "=", "<=", ">=", "<>", "=>"))
 
-_LETTER = r"[^\x00-@\[-^`{-\x7f]"  # A to Z, a to z, the underscore and all characters outside ASCII
-_BLANK = r"(?:[ \t\n\r\f]++|--[^\n\r]*+)*+"
-_TOKEN = re.compile(
-    rf"""{_BLANK}(?:
-        (?P<name>"[^"]++"(?!"))
-      | (?P<string>(?:[bBxXeEnN]|[uU]&)?')
-      | (?P<quoted>(?:[uU]&)?")
-      | (?P<word>{_LETTER}(?:{_LETTER}++|[0-9$]++)*+)
-      | (?P<number>\.?[0-9])
-      | (?P<comment>/\*)
-      | (?P<operator>[-~!@\#^&|`?+*/%<>=]++)
-      | (?P<dollar>\$)
-      | (?P<punctuation>::|:=|\.\.|.)
-    )""",
-    re.VERBOSE | re.DOTALL,
-)
-_BLANKS = re.compile(_BLANK)
-_COMMENT_MARK = re.compile(r"/\*|\*/")
-_STRING = re.compile(r"'([^']*+(?:''[^']*+)*+)'")
-_BIT_STRING = re.compile(r"'([^']*+)'")
-_STRING_FORMS = {
-    "e": (re.compile(r"'((?:[^'\\]++|''|\\.)*+)'", re.DOTALL), "quoted string"),
-    "b": (_BIT_STRING, "bit string literal"),
-    "x": (_BIT_STRING, "hexadecimal string literal"),
-}
-"""The pattern and the name in errors of the strings whose prefix changes where they end."""
-_QUOTED_IDENTIFIER = re.compile(r'"([^"]*+(?:""[^"]*+)*+)"')
+
+class _RawTokenizer(sqlglot_tokens.Tokenizer):
+    """The sqlglot tokenizer configured without keywords. Dollar signs are word characters."""
+
+    KEYWORDS = {}
+    SINGLE_TOKENS = dict.fromkeys(_PUNCTUATION, TokenType.UNKNOWN)
+    VAR_SINGLE_TOKENS = set()
+    BIT_STRINGS = []
+    HEX_STRINGS = []
+    UNICODE_STRINGS = []
+    HEREDOC_STRINGS = []
+    BYTE_STRINGS = [("e'", "'"), ("E'", "'")]
+    BYTE_STRING_ESCAPES = ["'", "\\"]
+    NUMERIC_ESCAPES = {}
+    DROP_UNKNOWN_ESCAPES = False
+    COMMANDS = set()
+    HINT_START = ""
+    NUMBERS_CAN_HAVE_DECIMALS = False
+
+
+class _RawTokenizerWithDollarQuotes(_RawTokenizer):
+    """A raw tokenizer in which `$tag$` begins a string.
+
+    It is a separate class because searching for a tag is slow in texts whose only dollar signs are parameters.
+    """
+
+    HEREDOC_STRINGS = ["$"]
+    HEREDOC_TAG_IS_IDENTIFIER = True
+    HEREDOC_STRING_ALTERNATIVE = TokenType.PARAMETER
+    SINGLE_TOKENS = {**_RawTokenizer.SINGLE_TOKENS, "$": TokenType.UNKNOWN}
+    VAR_SINGLE_TOKENS = {"$"}
+
+
+for _tokenizer in (_RawTokenizer, _RawTokenizerWithDollarQuotes):
+    _tokenizer._COMMENTS = {"--": None, "/*": "*/"}  # sqlglot adds Jinja's {# #} to every dialect
+
+
+class Boreal(Postgres):
+    """The sqlglot dialect: sqlglot's PostgreSQL dialect with the raw tokenizer."""
+
+    IDENTIFIERS_CAN_START_WITH_DIGIT = True
+    NUMBERS_CAN_BE_UNDERSCORE_SEPARATED = True
+    UNESCAPED_SEQUENCES: dict[str, str] = {}
+
+    class Tokenizer(_RawTokenizer):
+        """The raw tokenizer, under the name that sqlglot's `Dialect` looks up."""
+
+
+_RAW_TOKENIZER = _RawTokenizer(dialect=Boreal)
+_RAW_TOKENIZER_WITH_DOLLAR_QUOTES = _RawTokenizerWithDollarQuotes(dialect=Boreal)
+
 _NUMBER = re.compile(
     r"0[xX](?:_?[0-9A-Fa-f])+|0[oO](?:_?[0-7])+|0[bB](?:_?[01])+"
     r"|(?:\d(?:_?\d)*(?:\.(?!\.)(?:\d(?:_?\d)*)?)?|\.\d(?:_?\d)*)(?:[eE][+-]?\d(?:_?\d)*)?",
     re.ASCII,
 )
 _WORD_CHARACTERS = re.compile(r"[\w$\x80-\U0010ffff]*")
-_DOLLAR_QUOTE = re.compile(rf"\$(?:{_LETTER}(?:{_LETTER}|[0-9])*+)?\$")
-_DIGITS = re.compile(r"[0-9]*")
-_CONTINUATION = re.compile(rf"[ \t\f]*+(?:--[^\n\r]*+)?[\n\r]{_BLANK}(?=')")
+_DOLLAR_QUOTE = re.compile(r"\$(?:[^\W\d][\w]*)?\$")
+_NO_DOLLAR_QUOTE = re.compile(r"(?<![\w$])\$(?![A-Za-z_$])")
+# Characters hidden from sqlglot, because Python, unlike PostgreSQL, treats them as white space, digits or controls.
+_MASKED = re.compile(r"[^\x00-\x7f]|[\x00-\x08\x0b\x0e-\x1f]")
+# An exponent after which sqlglot would mistake the next operator for the exponent's sign, as in 1e0+1.
+_EXPONENT = re.compile(r"[0-9][eE](?=[0-9_]+[+-])")
+_CONTINUATION = re.compile(r"[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:[ \t\n\r\f]|--[^\n\r]*[\n\r])*")
 _ESCAPE = re.compile(r"''|\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|(.))", re.DOTALL)
+_STRING_PREFIX = re.compile(r"(?<![\w$\x80-\U0010ffff])(?:[bBxXeE]|[uU]&)\Z")
 _CONTROL_ESCAPES = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 _UPPER_TO_LOWER = {upper: upper + 32 for upper in range(ord("A"), ord("Z") + 1)}
 
@@ -127,95 +170,210 @@ def tokenize(text: str) -> Tokens:
 
 
 def _tokenize(text: str) -> Tokens:
+    masked = text
+    if not text.isascii() or _MASKED.search(text):
+        masked = _MASKED.sub(lambda match: "_" if match[0] > "\x7f" else "\x7f", text)
+    if _EXPONENT.search(masked):
+        masked = _EXPONENT.sub("0f", masked)
+    tokenizer: sqlglot_tokens.Tokenizer = _RAW_TOKENIZER
+    if "$" in text and _DOLLAR_QUOTE.search(text):
+        tokenizer = _RAW_TOKENIZER_WITH_DOLLAR_QUOTES
+        masked = _NO_DOLLAR_QUOTE.sub("_", masked)  # sqlglot would search for a tag after a parameter's $
+    failure = None
+    spans, is_whole = _raw_token_spans(tokenizer, masked)
+    if not is_whole:
+        failure = _unterminated(text, spans[-1][1] if spans else 0)
+    else:
+        # sqlglot silently ends an unterminated comment at the end of the text, so check after the last raw token.
+        last = spans[-1][1] if spans else 0
+        if text.find("/*", last) >= 0:
+            failure = _unterminated_comment(text, last)
+    if failure is not None:
+        spans = [span for span in spans if span[0] + 1 < (failure.position or 0)]
+    return _assemble(text, spans, failure)
+
+
+def _raw_token_spans(tokenizer: sqlglot_tokens.Tokenizer, text: str) -> tuple[list[tuple[int, int]], bool]:
+    """Return the (start, end) offsets of the raw tokens, and whether the whole text was tokenized.
+
+    Tokenizing stops at an unterminated quote or comment.
+    """
+    spans: list[tuple[int, int]] = []
+    start, size = 0, CHUNK_CHARACTERS
+    while True:
+        is_whole = True
+        try:
+            pieces = tokenizer.tokenize(text if start == 0 and len(text) <= size else text[start : start + size])
+        except TokenError:
+            pieces = tokenizer.tokens
+            is_whole = False
+        if start + size >= len(text):
+            spans.extend((start + piece.start, start + piece.end + 1) for piece in pieces)
+            return spans, is_whole
+        sure = len(pieces) - _CHUNK_OVERLAP_TOKENS
+        if sure <= 0:  # the chunk ends inside a long string or comment
+            size *= 2
+            continue
+        spans.extend((start + piece.start, start + piece.end + 1) for piece in pieces[:sure])
+        start += pieces[sure].start
+        size = CHUNK_CHARACTERS
+
+
+def _skip_blank(text: str, offset: int) -> int:
+    """Return the offset after white space and comments. Raise 42601 for an unterminated comment."""
+    size = len(text)
+    while offset < size:
+        if text[offset] in " \t\n\r\f":
+            offset += 1
+        elif text.startswith("--", offset):
+            while offset < size and text[offset] not in "\n\r":
+                offset += 1
+        elif text.startswith("/*", offset):
+            start, depth, offset = offset, 1, offset + 2
+            while depth:
+                if offset >= size:
+                    raise error_at("unterminated /* comment", text[start:], start)
+                if text.startswith("/*", offset):
+                    depth, offset = depth + 1, offset + 2
+                elif text.startswith("*/", offset):
+                    depth, offset = depth - 1, offset + 2
+                else:
+                    offset += 1
+        else:
+            break
+    return offset
+
+
+def _unterminated_comment(text: str, offset: int) -> SqlError | None:
+    try:
+        _skip_blank(text, offset)
+    except SqlError as error:
+        return error
+    return None
+
+
+def _unterminated(text: str, offset: int) -> SqlError:
+    """Build the error for the unterminated string, identifier or comment that begins after `offset`."""
+    comment = _unterminated_comment(text, offset)
+    if comment is not None:
+        return comment
+    start = _skip_blank(text, offset)
+    if text[start : start + 2] in ("n'", "N'"):
+        start += 1  # the N prefix is a separate NCHAR token
+    quote = text[start : start + 1]
+    prefix = _STRING_PREFIX.search(text, 0, start)
+    if prefix is not None and (quote == "'" or (quote == '"' and prefix[0][-1] == "&")):
+        start = prefix.start()  # the prefix was a separate raw token
+    near = text[start:]
+    if quote == '"':
+        kind = "zero-length delimited identifier" if near.startswith('""') else "unterminated quoted identifier"
+    elif quote == "$":
+        kind = "unterminated dollar-quoted string"
+    else:
+        kind = {"b": "unterminated bit string literal", "x": "unterminated hexadecimal string literal"}.get(
+            near[:1].lower(), "unterminated quoted string"
+        )
+    return error_at(kind, near, start)
+
+
+def _assemble(text: str, spans: list[tuple[int, int]], failure: SqlError | None) -> Tokens:
     result = Tokens(text)
     try:
-        _add_tokens(text, result)
+        _add_tokens(text, spans, result)
     except SqlError as error:
-        result.failure = error
-        result.add("ERROR", "", (error.position or len(text)) - 1, len(text))
+        failure = error
+    if failure is not None:
+        start = (failure.position or len(text)) - 1
+        result.failure = failure
+        result.add("ERROR", "", start, len(text))
     for _ in range(LOOKAHEAD_MAX):
         result.add("EOF", "", len(text), len(text))
     return result
 
 
-def _add_tokens(text: str, result: Tokens) -> None:
+def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None:
     types, values, starts, ends = result.types, result.values, result.starts, result.ends
-    end = 0
-    while match := _TOKEN.match(text, end):
-        group = match.lastgroup or ""
-        start, end = match.span(group)
-        kind = value = match[group]
-        if group == "word":
-            kind = value = value.lower() if value.isascii() else value.translate(_UPPER_TO_LOWER)
-            if value not in KEYWORDS:
-                kind, value = "IDENT", value if len(value) < 16 else truncate(value)
-        elif group == "name":
-            kind, value = "IDENT", truncate(value[1:-1])
-        elif group == "comment":
-            end = _comment_end(text, start)
-            continue
-        elif group != "punctuation":
-            if value in ("n'", "N'"):  # The prefix is a token of its own.
-                result.add("nchar", "nchar", start, start + 1)
-                start += 1
-            kind, value, end = _READERS[group](text, start, end)
-        types.append(kind)
-        values.append(value)
-        starts.append(start)
-        ends.append(end)
+    count = len(spans)
+    index = 0
+    while index < count:
+        start, end = spans[index]
+        first = text[start]
+        index += 1
+        if first.isalpha() or first == "_" or first > "\x7f":
+            if text[end - 1] == "'" or (index < count and spans[index][0] == end and text[end] in "'\"&"):
+                taken = _prefixed(text, spans, index - 1, result)
+                if taken:
+                    index = taken
+                    continue
+            word = text[start:end]
+            word = word.lower() if word.isascii() else word.translate(_UPPER_TO_LOWER)
+            if word in KEYWORDS:
+                types.append(word)
+                values.append(word)
+            else:
+                types.append("IDENT")
+                values.append(word if len(word) < 16 else truncate(word))
+            starts.append(start)
+            ends.append(end)
+        elif first in OPERATOR_CHARACTERS:
+            last = index
+            while last < count and spans[last][0] == end and text[end] in OPERATOR_CHARACTERS:
+                end += 1
+                last += 1
+            name = text[start:end]
+            if len(name) > 1 and name[-1] in "+-" and _KEEPS_TRAILING_SIGN.isdisjoint(name):
+                while len(name) > 1 and name[-1] in "+-":
+                    name = name[:-1]
+            end = start + len(name)
+            index += len(name) - 1
+            if name == "!=":
+                name = "<>"
+            types.append(name if name in _OWN_TYPE else "OP")
+            values.append(name)
+            starts.append(start)
+            ends.append(end)
+        elif first.isdigit() or (first == "." and end < len(text) and text[end].isdigit() and text[end].isascii()):
+            index = _number(text, spans, index - 1, result)
+        elif first == "'":
+            index, value = _continued(text, spans, index - 1, escapes=False)
+            result.add("STRING", value, start, spans[index - 1][1])
+        elif first == '"':
+            index = _quoted_identifier(text, spans, index - 1, result)
+        elif first == "$":
+            index = _dollar(text, spans, index - 1, result)
+        else:
+            if end < len(text) and ((first == ":" and text[end] in ":=") or (first == "." and text[end] == ".")):
+                end += 1
+                index += 1
+            result.add(text[start:end], text[start:end], start, end)
 
 
-def _comment_end(text: str, start: int) -> int:
-    """Return the offset after the comment at `start`, in which others may be nested. Raise 42601 if it does not end."""
-    depth = 0
-    for mark in _COMMENT_MARK.finditer(text, start):
-        depth += 1 if mark[0] == "/*" else -1
-        if not depth:
-            return mark.end()
-    raise error_at("unterminated /* comment", text[start:], start)
-
-
-def _end_of(pattern: re.Pattern[str], text: str, offset: int) -> int:
-    match = pattern.match(text, offset)
-    return offset if match is None else match.end()
-
-
-def _skip_blank(text: str, offset: int) -> int:
-    """Return the offset after white space and comments. Raise 42601 for an unterminated comment."""
-    while text.startswith("/*", offset := _end_of(_BLANKS, text, offset)):
-        offset = _comment_end(text, offset)
-    return offset
-
-
-# Each reader takes the offsets of what `_TOKEN` has matched, and returns the token's type, value and end.
-_Read = tuple[str, str, int]
-
-
-def _operator(text: str, start: int, end: int) -> _Read:
-    name = text[start:end].partition("--")[0].partition("/*")[0]
-    if name[-1] in "+-" and _KEEPS_TRAILING_SIGN.isdisjoint(name):
-        name = name.rstrip("+-") or name[0]
-    end = start + len(name)
-    if name == "!=":
-        name = "<>"
-    return name if name in _OWN_TYPE else "OP", name, end
-
-
-def _number(text: str, start: int, end: int) -> _Read:
-    end = _end_of(_NUMBER, text, start)
-    if _end_of(_WORD_CHARACTERS, text, end) > end:
+def _number(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int:
+    start = spans[index][0]
+    match = _NUMBER.match(text, start)
+    if match is None:  # unreachable: non-ASCII digits, which PostgreSQL treats as letters, are masked as letters
+        raise error_at("syntax error", text[start : spans[index][1]], start)
+    end = match.end()
+    rest = _WORD_CHARACTERS.match(text, end)
+    if rest is not None and rest.end() > end:
         _trailing_junk(text, start, end)
-    written = text[start:end].replace("_", "")
+    index = _span_after(spans, index, end)
+    written = match[0].replace("_", "")
     if written[:1] == "0" and written[1:2] in ("x", "X", "o", "O", "b", "B"):
         if len(written) > DIGITS_MAX:
             raise SqlError("54000", "numeric literal is too long", position=start + 1)
-        return "INTEGER", str(int(written, 0)), end
-    return "INTEGER" if written.isdigit() else "DECIMAL", written, end
+        result.add("INTEGER", str(int(written, 0)), start, end)
+    elif written.isdigit():
+        result.add("INTEGER", written, start, end)
+    else:
+        result.add("DECIMAL", written, start, end)
+    return index
 
 
 def _trailing_junk(text: str, start: int, end: int) -> NoReturn:
     """Raise the error for a number directly followed by a word, such as `123abc`, quoting both."""
-    stop = _end_of(_WORD_CHARACTERS, text, end)
+    rest = _WORD_CHARACTERS.match(text, end)
+    stop = end if rest is None else rest.end()
     word = text[end:stop].lower()
     if text[start:end] == "0" and word in ("x", "o", "b", "x_", "o_", "b_"):
         kind = {"x": "hexadecimal", "o": "octal", "b": "binary"}[word[0]]
@@ -225,81 +383,116 @@ def _trailing_junk(text: str, start: int, end: int) -> NoReturn:
     raise error_at("trailing junk after numeric literal", text[start:stop], start)
 
 
-def _string(text: str, start: int, end: int) -> _Read:
-    """Read a string with its prefix and its continuation lines."""
-    first = quote = end - 1
-    prefix = text[start:quote].lower()
-    pattern, name = _STRING_FORMS.get(prefix, (_STRING, "quoted string"))
+def _span_after(spans: list[tuple[int, int]], index: int, end: int) -> int:
+    while index < len(spans) and spans[index][0] < end:
+        index += 1
+    return index
+
+
+def _continued(text: str, spans: list[tuple[int, int]], index: int, *, escapes: bool) -> tuple[int, str]:
+    """Return (next raw token index, value) for the string at `index` and its continuation lines.
+
+    The string may have a one-letter prefix.
+    """
     parts = []
+    start, end = spans[index]
     while True:
-        match = pattern.match(text, quote)
-        if match is None:
-            raise error_at(f"unterminated {name}", text[start:], start)
-        parts.append(_unescape(match[1], quote - 1) if prefix == "e" else match[1].replace("''", "'"))
-        end = match.end()
-        if (quote := _end_of(_CONTINUATION, text, end)) == end:
+        body = text[text.index("'", start) + 1 : end - 1]
+        parts.append(_unescape(body, start) if escapes else body.replace("''", "'") if "''" in body else body)
+        index += 1
+        if index >= len(spans) or text[spans[index][0]] != "'":
             break
-    value = "".join(parts)
-    if prefix == "u&":
-        escape, end = _escape_character(text, end)
-        value = _unicode_unescape(value, escape, first + 1)
-    return ("BIT", prefix + value, end) if pattern is _BIT_STRING else ("STRING", value, end)
+        gap = _CONTINUATION.match(text, end)
+        if gap is None or gap.end() != spans[index][0]:
+            break
+        start, end = spans[index]
+    return index, "".join(parts)
 
 
-def _quoted_identifier(text: str, start: int, end: int) -> _Read:
-    quote = end - 1
-    match = _QUOTED_IDENTIFIER.match(text, quote)
-    if match is None:
-        raise error_at("unterminated quoted identifier", text[start:], start)
-    name, end = match[1].replace('""', '"'), match.end()
+def _prefixed(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int | None:
+    """Add the token for a string with a prefix letter, `U&'...'` or `U&"..."`.
+
+    Return the index of the next raw token, or None if the raw token at `index` is an ordinary word.
+    """
+    start, end = spans[index]
+    prefix = text[start].lower()
+    if text[end - 1] == "'":  # e'...' and n'...' are a single raw token
+        after, value = _continued(text, spans, index, escapes=prefix == "e")
+        if prefix == "n":
+            result.add("nchar", "nchar", start, start + 1)
+            start += 1
+        result.add("STRING", value, start, spans[after - 1][1])
+        return after
+    if end - start != 1:
+        return None
+    if prefix in "bx" and text[end] == "'":
+        after, value = _continued(text, spans, index + 1, escapes=False)
+        if "'" in value:  # a doubled quote, which ends one string and begins another
+            second = text.index("''", end) + 1
+            raise error_at("syntax error", text[second : spans[after - 1][1]], second)
+        result.add("BIT", prefix + value, start, spans[after - 1][1])
+        return after
+    quoted = index + 2
+    if (
+        prefix != "u"
+        or text[end] != "&"
+        or quoted >= len(spans)
+        or spans[quoted][0] != end + 1
+        or text[end + 1] not in "'\""
+    ):
+        return None
+    if text[end + 1] == "'":
+        after, value = _continued(text, spans, quoted, escapes=False)
+        kind = "STRING"
+    else:
+        after, value = quoted + 1, text[spans[quoted][0] + 1 : spans[quoted][1] - 1].replace('""', '"')
+        kind = "IDENT"
+    stop = spans[after - 1][1]
+    escape = "\\"
+    if after < len(spans) and text[spans[after][0] : spans[after][1]].lower() == "uescape":
+        following = text[spans[after + 1][0] : spans[after + 1][1]] if after + 1 < len(spans) else ""
+        if following[:1] != "'":
+            where = spans[after + 1][0] if following else len(text)
+            raise error_at("UESCAPE must be followed by a simple string literal", following, where)
+        if len(following) != 3 or following[1] in "0123456789abcdefABCDEF+'\" \t\n\r\f":
+            raise error_at("invalid Unicode escape character", following, spans[after + 1][0])
+        escape = following[1]
+        stop = spans[after + 1][1]
+        after += 2
+    value = _unicode_unescape(value, escape, spans[quoted][0] + 1)
+    result.add(kind, truncate(value) if kind == "IDENT" else value, start, stop)
+    return after
+
+
+def _quoted_identifier(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int:
+    start, end = spans[index]
+    name = text[start + 1 : end - 1]
     if not name:
-        raise error_at("zero-length delimited identifier", text[start:end], start)
-    if quote > start:
-        escape, end = _escape_character(text, end)
-        name = _unicode_unescape(name, escape, quote + 1)
-    return "IDENT", truncate(name), end
+        raise error_at("zero-length delimited identifier", '""', start)
+    result.add("IDENT", truncate(name.replace('""', '"')), start, end)
+    return index + 1
 
 
-def _escape_character(text: str, end: int) -> tuple[str, int]:
-    """Return the escape character of the U& token that ends at `end`, and the token's end with any UESCAPE clause."""
-    start = _skip_blank(text, end)
-    stop = _end_of(_WORD_CHARACTERS, text, start)
-    if text[start:stop].translate(_UPPER_TO_LOWER) != "uescape":
-        return "\\", end
-    start = _skip_blank(text, stop)
-    if not text.startswith("'", start):
-        near = text[start : max(_end_of(_WORD_CHARACTERS, text, start), start + 1)]
-        raise error_at("UESCAPE must be followed by a simple string literal", near, start)
-    _, escape, end = _string(text, start, start + 1)
-    if len(escape) != 1 or escape in "0123456789abcdefABCDEF+'\" \t\n\r\f":
-        raise error_at("invalid Unicode escape character", text[start:end], start)
-    return escape, end
-
-
-def _dollar(text: str, start: int, end: int) -> _Read:
-    """Read a parameter or a dollar-quoted string."""
-    if opening := _DOLLAR_QUOTE.match(text, start):
-        end = text.find(opening[0], opening.end())
-        if end < 0:
-            raise error_at("unterminated dollar-quoted string", text[start:], start)
-        return "STRING", text[opening.end() : end], end + len(opening[0])
-    end = _end_of(_DIGITS, text, end)
-    if end == start + 1:
+def _dollar(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int:
+    """Add the token for a parameter or dollar-quoted string and return the next raw token index."""
+    start, end = spans[index]
+    opening = _DOLLAR_QUOTE.match(text, start)
+    if opening is not None and opening.end() <= end:
+        width = len(opening[0])
+        result.add("STRING", text[start + width : end - width], start, end)
+        return index + 1
+    stop = start + 1
+    while stop < len(text) and text[stop] in "0123456789":
+        stop += 1
+    if stop == start + 1:
         raise error_at("syntax error", "$", start)
-    if (stop := _end_of(_WORD_CHARACTERS, text, end)) > end:
-        raise error_at("trailing junk after parameter", text[start:stop], start)
-    if end - start > DIGITS_MAX:
-        raise error_at("parameter number too large", text[start:end], start)
-    return "PARAMETER", str(int(text[start + 1 : end])), end
-
-
-_READERS = {
-    "string": _string,
-    "quoted": _quoted_identifier,
-    "number": _number,
-    "operator": _operator,
-    "dollar": _dollar,
-}
+    rest = _WORD_CHARACTERS.match(text, stop)
+    if rest is not None and rest.end() > stop:
+        raise error_at("trailing junk after parameter", text[start : rest.end()], start)
+    if stop - start > DIGITS_MAX:
+        raise error_at("parameter number too large", text[start:stop], start)
+    result.add("PARAMETER", str(int(text[start + 1 : stop])), start, stop)
+    return _span_after(spans, index, stop)
 
 
 def _unescape(body: str, start: int) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import math
 import pickle
+import random
 import time
 from collections.abc import Callable
 
@@ -18,12 +19,14 @@ from frontend.evaluation import large_values
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.compiler.plan import compile_plan
+from frontend.sql.parser import lexer
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse
 from frontend.sql.planner.optimizer import plan as plan_statement
 from frontend.sql.system_catalog import registry
 from tests.frontend.fake_context import FakeContext
+from tests.frontend.sql.corpus import statements
 
 functions.load()
 
@@ -71,6 +74,34 @@ def test_huge_texts_are_not_lifted() -> None:
     text = "select " + ", ".join("1" for _ in range(LIFTED_CHARACTERS_MAX // 3))
     assert fingerprint(text[:LIFTED_CHARACTERS_MAX])[1] is not None
     assert fingerprint(f"{text}, 1, 1, 1, 1") == (f"{text}, 1, 1, 1, 1", None)
+
+
+def _tokens(text: str) -> tuple[object, ...]:
+    found = tokenize(text)
+    return (
+        found.types,
+        found.values,
+        found.starts,
+        found.ends,
+        found.failure and (str(found.failure), found.failure.position),
+    )
+
+
+def test_chunked_tokenization_matches_single_pass_tokenization(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A chunk may end anywhere: inside a string, comment, number, dollar quote or operator."""
+    chance = random.Random(1)
+    pieces = [
+        *statements(), "$$a 'b' $x$ c$$", "$tag$ $$ ' $tag$", "$1+$2", "a$b$c", "$a b$", "E'a\\'b'", "'it''s'",
+        "'a'\n 'b'", "/* a /* ' */ b */", "-- '\n", "1.5e+10", "0x1F", ".5", "1..2", "a<=b", "@-@", "U&\"d\\0061t\"",
+        '"a""b"', "é", "x'1f'", "::", ":=", "  " * 40, "'", "$$", "/*", '"',
+    ]  # fmt: skip
+    for _ in range(400):
+        text = chance.choice(["", " ", "\n"]).join(chance.choices(pieces, k=chance.randint(1, 6)))
+        whole = _tokens(text)
+        for size in (16, 23, 64):
+            monkeypatch.setattr(lexer, "CHUNK_CHARACTERS", size)
+            assert _tokens(text) == whole, (size, text)
+        monkeypatch.undo()
 
 
 def test_a_long_token_is_not_scanned_in_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
