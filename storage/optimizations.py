@@ -151,6 +151,9 @@ class Switches:
             being applied, and the snapshot is recent. A stateless gateway also computes a batch of rows ahead and
             fetches what they need in one round trip, unless a volatile function could show the changed order. Its scans
             read ahead in several ranges, at one snapshot.
+        storage_pushdown: storage nodes filter the rows of a stateless gateway's scan, and merge them into partial
+            aggregates or keep the first of an order. The transaction has not written the scanned range, and no volatile
+            function or routine would miss a row; the gateway tests the filter again.
         tombstone_skip: a scan starts after a run of deleted keys. Nothing has been written into the run since it was
             seen.
         row_hints: guess the row id for an integer primary key that is a separate index. The row found is checked; not
@@ -277,6 +280,7 @@ class Switches:
     column_pages: bool = True
     wide_columns: bool = True
     batched_reads: bool = True
+    storage_pushdown: bool = True
     tombstone_skip: bool = True
     row_hints: bool = True
     row_counts: bool = True

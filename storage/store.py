@@ -13,8 +13,10 @@ sessions run and the frontier advances meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Protocol
+
+from storage.pushdown import Pushdown
 
 NEWEST = 1 << 63
 """A snapshot that is later than every commit."""
@@ -56,12 +58,53 @@ class SampledScan(Scan, Protocol):
     bytes_read: int
 
 
+Match = tuple[tuple[bytes, bytes] | None, tuple[int, int] | None]
+"""A (key, value) pair, or None, with the number and size of the rows that a storage node has rejected before it.
+
+The second part is None if the node has ignored the pushdown.
+"""
+
+
+class MatchingScan(Protocol):
+    """A scan that may leave out the rows which fail a condition, and returns batches until `done` is set."""
+
+    done: bool
+
+    def fetch(self, limit: int) -> list[Match]:
+        """Return up to `limit` more matches. A short or empty batch does not end the scan."""
+
+
+class StorageNodes(Protocol):
+    """Scans whose rows are processed where they are stored (`storage.pushdown`). Starting one never waits.
+
+    Both methods return None if the pushdown is too large to send.
+    """
+
+    def scan_matching(
+        self, low: bytes, high: bytes, snapshot: int, pushdown: Pushdown, *, reverse: bool = False
+    ) -> MatchingScan | None:
+        """Start a scan of at least those pairs with low <= key < high whose rows pass the pushdown's condition."""
+
+    def scan_reduced(
+        self, low: bytes, high: bytes, snapshot: int, pushdown: Pushdown, report: Callable[[int], None] | None
+    ) -> ProjectedScan | None:
+        """Start a scan of the pushdown's columns, in which a merged or cut row has its weight as a further column.
+
+        Args:
+            report: Called with the number of rejected rows for each reply to which the pushdown was applied.
+        """
+
+
 class Store(Protocol):
     """Reads at a snapshot. Keys have no version suffix, and a deleted key is absent unless a method says otherwise."""
 
     @property
     def is_remote(self) -> bool:
         """Check whether a read can cost a round trip, so that `prefetch` is worth collecting keys for."""
+
+    @property
+    def storage_nodes(self) -> StorageNodes | None:
+        """Return the scans that run at storage nodes, or None for a local store."""
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key`, or None."""

@@ -20,8 +20,9 @@ import asyncio
 import ctypes
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from greenlet import getcurrent, greenlet
@@ -226,14 +227,38 @@ def wait(pending: Pending) -> None:
     if not pending.is_done:
         global waits_count
         waits_count += 1
+        current = getcurrent()
+        current.waits_count = own_waits_count() + 1
         if _block is not None:
             _block(pending)
-        elif (waiter := getattr(getcurrent(), "waiter", None)) is not None:
+        elif (waiter := getattr(current, "waiter", None)) is not None:
             waiter.wait(pending)
         else:
             raise WouldBlock(pending)
     if pending.error is not None:
         raise pending.error
+
+
+def wait_for_all(reads: Collection[Pending]) -> None:
+    """Wait once for reads that were begun together, until all are done or one has failed. Raises as `wait` does."""
+    together, open_reads = Pending(), {read for read in reads if not read.is_done}
+
+    def take(read: Pending) -> None:
+        open_reads.remove(read)
+        if not together.is_done and (read.error is not None or not open_reads):
+            together.finish(read.error)
+
+    for read in open_reads:
+        read.callbacks.append(partial(take, read))
+    if open_reads:
+        wait(together)
+    for read in reads:
+        wait(read)
+
+
+def own_waits_count() -> int:
+    """Return how often the current greenlet has waited. Unlike `waits_count`, it ignores the sessions in between."""
+    return getattr(getcurrent(), "waits_count", 0)
 
 
 # ── for background work ───────────────────────────────────────────────────────────────────────────────────────────────

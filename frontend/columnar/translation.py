@@ -34,8 +34,8 @@ from frontend.columnar.signatures import (
     when,
 )
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.sql.planner.partitions import expanded
-from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 from frontend.types.collators import Collator
 

@@ -23,7 +23,7 @@ from time import perf_counter
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN, READ_BYTES_MIN, WRITTEN_BYTES_MIN
 from storage.cache.column_pages import Row, size_of
-from storage.store import ProjectedScan, Scan
+from storage.store import MatchingScan, ProjectedScan, Scan
 
 Pair = tuple[bytes, bytes]
 Found = tuple[bytes, bytes | None]
@@ -209,6 +209,38 @@ class MeteredScan:
             meter.read += size
             yield key, value
         self._prepaid = prepaid
+
+
+class MeteredMatches:
+    """A scan that storage nodes filter. It counts the rows that they reject, as if the plan had read them.
+
+    Args:
+        report: Called with the number of rows that were rejected before each pair, and after the last of a reply.
+    """
+
+    __slots__ = ("_meter", "_prepaid", "_report", "_scan", "done")
+
+    def __init__(self, scan: MatchingScan, meter: Meter, report: Callable[[int], None] | None) -> None:
+        self._scan = scan
+        self._meter = meter
+        self._report = report
+        self._prepaid = ACCESS_BYTES_MIN
+        self.done = False
+        meter.read += ACCESS_BYTES_MIN
+
+    def each(self, limit: int) -> Iterator[Pair]:
+        """Yield up to `limit` more (key, value) pairs, and count the rows up to the last one that the caller takes."""
+        matches = self._scan.fetch(limit)
+        self.done = self._scan.done
+        for pair, rejected in matches:
+            size = (len(pair[0]) + len(pair[1]) if pair else 0) + (rejected[1] if rejected else 0)
+            self._prepaid = self._meter.count_scanned(size, self._prepaid)
+            if rejected and self._report is not None:
+                self._report(rejected[0])
+            if pair:
+                yield pair
+
+    fetch = each
 
 
 class MeteredColumns:

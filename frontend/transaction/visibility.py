@@ -21,12 +21,12 @@ Hot path: each UPDATE and DELETE opens a view. Guarded by tests/frontend/bench_s
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any, Protocol
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
-from frontend.transaction.meter import Meter, MeteredColumns, MeteredScan
+from frontend.transaction.meter import Meter, MeteredColumns, MeteredMatches, MeteredScan
 from frontend.transaction.read_set import ReadSet
 from frontend.transaction.write_buffer import WriteBuffer
 from storage.cache.column_pages import RowScan
@@ -34,7 +34,11 @@ from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.write_spill import SpilledWrites, Write, in_memory
 from storage.mvcc.scans import MergedScan
 from storage.optimizations import ENABLED
-from storage.store import Scan, Store
+from storage.pushdown import Pushdown
+from storage.store import Scan, StorageNodes, Store
+
+Report = Callable[[int], None] | None
+"""For EXPLAIN ANALYZE: called with a number of rows that storage nodes have rejected, if they apply a pushdown."""
 
 
 class Source(Protocol):
@@ -147,6 +151,37 @@ class Reader:
         if self.serializable or low >= TEMPORARY_KEYS or self.may_have_written(low, high):
             return MeteredColumns(RowScan(self.peek_range(low, high), places, added), self.meter)
         return MeteredColumns(self.store.scan_columns(low, high, self.snapshot, places, added), self.meter)
+
+    def scan_matching(
+        self, low: bytes, high: bytes, pushdown: Pushdown | None, report: Report, *, reverse: bool = False
+    ) -> MeteredScan | MeteredMatches:
+        """Scan the same pairs as `scan`, except that storage nodes may leave out rows that fail the condition."""
+        nodes = self._storage_nodes(low, high)
+        if pushdown and nodes and (scan := nodes.scan_matching(low, high, self.snapshot, pushdown, reverse=reverse)):
+            self._note_read(low, high)
+            return MeteredMatches(scan, self.meter, report)
+        return self.scan(low, high, reverse=reverse)
+
+    def scan_reduced(
+        self, low: bytes, high: bytes, columns: Pushdown, pushdown: Pushdown | None, report: Report
+    ) -> MeteredColumns:
+        """Scan the `places` of `columns` in a key range. Storage nodes may apply `pushdown`, which has the same."""
+        nodes = self._storage_nodes(low, high)
+        if pushdown and nodes and (scan := nodes.scan_reduced(low, high, self.snapshot, pushdown, report)):
+            self._note_read(low, high)
+            return MeteredColumns(scan, self.meter)
+        if columns.is_range:
+            return MeteredColumns(RowScan(self.peek_range(low, high), columns.places, columns.added), self.meter)
+        return self.scan_columns(low, high, columns.places, columns.added)
+
+    def _storage_nodes(self, low: bytes, high: bytes) -> StorageNodes | None:
+        """Return the storage nodes if they have all visible rows of a key range."""
+        return None if low >= TEMPORARY_KEYS or self.may_have_written(low, high) else self.store.storage_nodes
+
+    def _note_read(self, low: bytes, high: bytes) -> None:
+        """Add a key range to the read set of a serializable transaction. A scan reads nothing until its first fetch."""
+        if self.serializable:
+            self.peek_range(low, high)
 
 
 class StatementView(Reader):

@@ -97,7 +97,7 @@ class TemporaryStore:
         bytes_max: Memory limit for all temporary tables together.
     """
 
-    __slots__ = ("_get_shared", "_shared", "_tables", "bytes_max", "is_remote")
+    __slots__ = ("_get_shared", "_shared", "_tables", "bytes_max", "is_remote", "storage_nodes")
 
     def __init__(self, shared: Store, bytes_max: int) -> None:
         self._shared = shared
@@ -105,6 +105,7 @@ class TemporaryStore:
         self._tables: dict[bytes, TemporaryRows] = {}  # by the first four bytes of their keys
         self.bytes_max = bytes_max
         self.is_remote = shared.is_remote
+        self.storage_nodes = shared.storage_nodes
 
     # ── reading, as a `Store` ──────────────────────────────────────────────────────────────────────────────────────
 

@@ -44,7 +44,7 @@ from storage.mvcc.scans import (
     forward,
 )
 from storage.optimizations import ENABLED
-from storage.store import ProjectedScan, SampledScan
+from storage.store import ProjectedScan, SampledScan, StorageNodes
 from storage.store import Scan as AnyScan
 
 ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables and files from being freed
@@ -89,6 +89,7 @@ class VersionedStore:
     )  # fmt: skip
 
     is_remote = False
+    storage_nodes: StorageNodes | None = None
 
     def __init__(self, database: Any, commit_ts: int = 0, cache_bytes: int = 0, column_bytes: int = 0) -> None:
         self.database = database

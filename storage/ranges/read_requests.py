@@ -53,6 +53,9 @@ class ScanRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
         limit: The number of rows to read at most. A scan with a projection rounds it up to whole pages.
         sample_every: Return only a random one in this many of the rows that are read.
         bytes_max: If not 0, a reply with more bytes of rows than this is replaced by one that makes no progress.
+        pushdown: If not empty, a `storage.pushdown.Pushdown` encoded with msgpack. `limit` then counts the rows that
+            are returned, and is not exact. Nodes of earlier releases ignore it.
+        only_filters: Apply only the pushdown's condition.
     """
 
     snapshot: int
@@ -63,6 +66,8 @@ class ScanRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     projection: Projection | None = None
     sample_every: int = 1
     bytes_max: int = 0
+    pushdown: bytes = b""
+    only_filters: bool = False
 
 
 class ScanReply(msgspec.Struct, array_like=True, gc=False):
@@ -73,6 +78,9 @@ class ScanReply(msgspec.Struct, array_like=True, gc=False):
         pairs: The rows of a scan without a projection.
         pages: Those of a scan with one, as (msgpack array of columns, size of the keys and whole rows).
         rows_read, bytes_read: The number and size of the rows from which `pairs` was sampled.
+        rejected: Empty unless a pushdown was applied. The number and size of the rows that its condition has rejected
+            before each of `pairs`, and after the last. The sizes of `pages` include such rows, so theirs is 0.
+        has_many_rows: Merging or cutting has not even halved many rows, and is not worth its cost for this scan.
     """
 
     resume: bytes
@@ -80,6 +88,8 @@ class ScanReply(msgspec.Struct, array_like=True, gc=False):
     pages: list[tuple[bytes, int]] = []
     rows_read: int = 0
     bytes_read: int = 0
+    rejected: list[tuple[int, int]] = []
+    has_many_rows: bool = False
 
 
 class TotalsRequest(msgspec.Struct, array_like=True):

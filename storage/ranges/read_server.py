@@ -23,10 +23,13 @@ import msgspec
 
 from journal.errors import CorruptData
 from journal.remote.channel import Channel, Endpoint, Kind, Reply, encode
-from storage.cache.column_pages import ColumnScan, RowScan, size_of
+from storage.cache.column_pages import ColumnScan, RowScan, columns_of, size_of
 from storage.cache.pages import AFTER_VERSIONS, PAGE_ROWS, pack, unpack
 from storage.encoding import keys
+from storage.encoding.rows import decode_stored
 from storage.mvcc.logical_sizes import Sizes
+from storage.optimizations import ENABLED
+from storage.pushdown import FirstRows, Merge, Pushdown, Test, matches, prepared
 from storage.ranges import read_requests as requests
 from storage.ranges.read_requests import (
     BEHIND,
@@ -58,6 +61,12 @@ KEPT_SECONDS = 10.0
 
 SLICE_SECONDS = 0.003
 """A scan's reply ends with the batch of rows that takes it beyond this time."""
+
+EXAMINED_BYTES_MAX = 8 << 20
+"""A reply to a scan with a pushdown also ends when the rows that were read for it exceed this size."""
+
+REDUCED_ROWS_MAX = 2048
+"""A reply of merged or cut rows ends with the batch that takes it beyond this number."""
 
 SHORT_ROWS = 64
 """A request for at most this many rows is not queued."""
@@ -161,7 +170,7 @@ class ReadServer:
     def _handle(self, read: Callable[[Any], Any], channel: Channel, request: Any, reply: Reply) -> None:
         kind = type(request)
         if (kind is GetRequest and len(request.keys) <= SHORT_ROWS) or (
-            kind is ScanRequest and request.limit <= SHORT_ROWS
+            kind is ScanRequest and request.limit <= SHORT_ROWS and not request.pushdown
         ):
             self._answer(read, request, channel, reply)
         elif len(self._queue) >= REQUESTS_MAX:
@@ -300,12 +309,16 @@ class ReadServer:
         low, high = max(low, view.bounds.low), min(high, view.bounds.high)
         name = _OpenScan(request, view, snapshot < store.archived_us)
         scan = self._take_kept(name) if self._kept else None
+        pushed = prepared(request.pushdown) if request.pushdown and ENABLED.storage_pushdown else None
         if projection is None:
             scan = scan or store.scan(low, high, snapshot, reverse=request.is_reverse)
-            reply = self._read_pairs(scan, request)
+            reply = self._read_matches(scan, request, *pushed) if pushed else self._read_pairs(scan, request)
         else:
+            if not scan and pushed and pushed[0].is_range:  # its bounds would cut the cached pages into small ones
+                scan = RowScan(store.scan(low, high, snapshot), projection.places, unpack(projection.added))
             scan = scan or store.scan_columns(low, high, snapshot, projection.places, unpack(projection.added))
-            reply = self._read_pages(cast("ColumnScan | RowScan", scan), request)
+            pages = cast("ColumnScan | RowScan", scan)
+            reply = self._read_reduced(pages, request, *pushed) if pushed else self._read_pages(pages, request)
         if 0 < request.bytes_max < reply.bytes_read:
             return ScanReply(request.high if request.is_reverse else request.low)
         if scan.done:
@@ -349,6 +362,65 @@ class ReadServer:
             if scan.done or rows >= request.limit or size >= REPLY_BYTES or self._monotonic() > deadline:
                 reply.resume = max(scan.resume, request.low)
                 return reply
+
+    def _read_matches(self, scan: Scan, request: ScanRequest, pushdown: Pushdown, test: Test) -> ScanReply:
+        """Read the pairs that pass a test. The batches double in size, so that a small limit is soon noticed."""
+        reply = ScanReply(request.high if request.is_reverse else request.low)
+        deadline = self._monotonic() + SLICE_SECONDS
+        examined = examined_bytes = rejected = rejected_bytes = 0
+        while True:
+            if pairs := scan.fetch(min(max(request.limit, examined), PAGE_ROWS)):
+                reply.resume = pairs[-1][0] if request.is_reverse else pairs[-1][0] + AFTER_VERSIONS
+                columns = columns_of([decode_stored(value) for _, value in pairs], pushdown.places, pushdown.added)
+                examined += len(pairs)
+                for pair, is_match in zip(pairs, test(columns), strict=True):
+                    examined_bytes += (size := len(pair[0]) + len(pair[1]))
+                    if is_match:
+                        reply.pairs.append(pair)
+                        reply.rejected.append((rejected, rejected_bytes))
+                        reply.bytes_read += size
+                        rejected = rejected_bytes = 0
+                    else:
+                        rejected += 1
+                        rejected_bytes += size
+            is_full = len(reply.pairs) >= request.limit or reply.bytes_read >= REPLY_BYTES
+            if scan.done or is_full or examined_bytes >= EXAMINED_BYTES_MAX or self._monotonic() > deadline:
+                reply.rows_read = len(reply.pairs)
+                reply.rejected.append((rejected, rejected_bytes))
+                return reply
+
+    def _read_reduced(
+        self, scan: ColumnScan | RowScan, request: ScanRequest, pushdown: Pushdown, test: Test
+    ) -> ScanReply:
+        """Read the columns of the rows that pass a test, and merge or cut them if the pushdown says so."""
+        reply = ScanReply(request.low)
+        deadline = self._monotonic() + SLICE_SECONDS
+        reducer = FirstRows(pushdown, pushdown.cut) if pushdown.cut else Merge(pushdown.roles)
+        is_reducing = bool(pushdown.cut or pushdown.roles) and not request.only_filters
+        size = matched = rejected = examined_bytes = 0
+        while True:
+            if columns := [*zip(*scan.fetch(), strict=True)]:
+                passed = matches(test, columns)
+                rejected += len(columns[0]) - len(passed[0])
+                matched += len(passed[0])
+                examined_bytes += scan.fetched_bytes
+                if is_reducing:
+                    reducer.add(passed)
+                else:
+                    reply.pages.append((pack(passed) if passed[0] else b"", scan.fetched_bytes))
+                    size += len(reply.pages[-1][0])
+            is_full = len(reducer) >= REDUCED_ROWS_MAX if is_reducing else matched >= request.limit
+            is_full = is_full or size >= REPLY_BYTES or examined_bytes >= EXAMINED_BYTES_MAX
+            if scan.done or is_full or self._monotonic() > deadline:
+                break
+        if is_reducing and examined_bytes:
+            reduced = reducer.rows()
+            reply.has_many_rows = len(reduced) >= max(REDUCED_ROWS_MAX, matched) // 2
+            for start in range(0, len(reduced) or 1, PAGE_ROWS):
+                page = pack([*zip(*reduced[start : start + PAGE_ROWS], strict=True)])
+                reply.pages.append((page, 0 if start else examined_bytes))
+        reply.resume, reply.rejected = max(scan.resume, request.low), [(rejected, 0)]
+        return reply
 
     # ── totals ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

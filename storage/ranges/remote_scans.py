@@ -12,8 +12,9 @@ Reading ahead is safe because all requests of a scan name the same snapshot. Its
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import zip_longest
 from typing import Any, Protocol
 from weakref import WeakSet, ref
 
@@ -24,6 +25,7 @@ from storage.cache.pages import PAGE_ROWS, unpack
 from storage.optimizations import ENABLED
 from storage.ranges.read_requests import SCAN, Pair, ScanReply, ScanRequest
 from storage.ranges.router import Request, Router
+from storage.store import Match
 
 SEGMENTS_MAX = 8
 """The number of ranges that one scan asks at the same time."""
@@ -75,6 +77,7 @@ class Replies:
         self._segments = deque([_Segment(whole)] if whole.low < whole.high else [])
         self._count = 0  # replies taken
         self._taken_bytes = self._ahead_bytes = 0
+        self._only_filters = False
 
     @property
     def done(self) -> bool:
@@ -138,7 +141,7 @@ class Replies:
         return True
 
     def _ask(self, segment: _Segment) -> Request:
-        rest = segment.rest
+        rest = replace(segment.rest, only_filters=True) if self._only_filters else segment.rest
         key = rest.high if rest.is_reverse else rest.low
         request = segment.request = Request(SCAN, rest, key, self._turn, is_below=rest.is_reverse)
         request.callbacks.append(partial(_received, ref(self), segment))  # an abandoned scan stops reading ahead
@@ -154,6 +157,7 @@ class Replies:
             size += sum([len(page) for page, _ in reply.pages]) + _PAIR_BYTES
             segment.replies.append((reply, size))
             self._ahead_bytes += size
+            self._only_filters |= reply.has_many_rows
             limit = min(rest.limit * GROWTH, REQUEST_ROWS_MAX) if reply.rows_read or reply.pages else rest.limit
             low, high = (rest.low, reply.resume) if rest.is_reverse else (reply.resume, rest.high)
             segment.rest, segment.request = replace(rest, low=low, high=high, limit=limit), None
@@ -194,22 +198,47 @@ class RemoteScan:
         return found
 
 
-class RemoteColumnScan:
-    """A scan of selected columns (`storage.store.ProjectedScan`)."""
+class RemoteMatches:
+    """A scan of the pairs that pass a condition (`storage.store.MatchingScan`)."""
 
-    __slots__ = ("_pages", "_replies", "done", "fetched_bytes")
+    __slots__ = ("_matches", "_replies", "done")
 
     def __init__(self, replies: Replies) -> None:
         self._replies = replies
+        self._matches: list[Match] = []
+        self.done = replies.done
+
+    def fetch(self, limit: int) -> list[Match]:
+        """Return up to `limit` more matches, from one reply."""
+        if not self._matches and not self._replies.done:
+            reply = self._replies.take(limit)
+            self._matches = [*zip_longest(reply.pairs, reply.rejected)]
+        found = self._matches[:limit]
+        del self._matches[:limit]
+        self.done = self._replies.done and not self._matches
+        return found
+
+
+class RemoteColumnScan:
+    """A scan of selected columns (`storage.store.ProjectedScan`). `report` is that of `StorageNodes.scan_reduced`."""
+
+    __slots__ = ("_pages", "_replies", "_report", "done", "fetched_bytes")
+
+    def __init__(self, replies: Replies, report: Callable[[int], None] | None = None) -> None:
+        self._replies = replies
+        self._report = report
         self._pages: deque[tuple[bytes, int]] = deque()
         self.done = replies.done
         self.fetched_bytes = 0
 
     def fetch(self) -> Iterable[tuple[Any, ...]]:
-        """Return the rows of the next page. The result is empty only at the end."""
+        """Return the rows of the next page, which are none if a pushdown has rejected them all."""
         replies, pages = self._replies, self._pages
         while not pages and not replies.done:
-            pages.extend(replies.take(PAGE_ROWS).pages)
+            reply = replies.take(PAGE_ROWS)
+            pages.extend(reply.pages)
+            if reply.rejected and self._report is not None:
+                self._report(reply.rejected[0][0])
         page, self.fetched_bytes = pages.popleft() if pages else (b"", 0)
         self.done = replies.done and not pages
         return zip(*unpack(page), strict=True) if page else ()

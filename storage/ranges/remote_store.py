@@ -27,6 +27,7 @@ from storage.cache.pages import pack
 from storage.cache.recent_writes import RecentVersions
 from storage.encoding import keys as encoding
 from storage.optimizations import ENABLED
+from storage.pushdown import ENCODED_BYTES_MAX, Pushdown
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.ranges.read_requests import (
     COUNT,
@@ -45,7 +46,7 @@ from storage.ranges.read_requests import (
     Version,
     VersionsRequest,
 )
-from storage.ranges.remote_scans import RemoteColumnScan, RemoteScan, Replies
+from storage.ranges.remote_scans import RemoteColumnScan, RemoteMatches, RemoteScan, Replies
 from storage.ranges.router import Request, Router
 from storage.ranges.system_view import SystemStore
 from storage.store import ProjectedScan, Scan
@@ -95,6 +96,7 @@ class RemoteStore(SystemStore):
     def __init__(self, database: Any, commit_ts: int, router: Router, cache_bytes: int) -> None:
         super().__init__(database, commit_ts, 0, 0)
         self.router = router
+        self.storage_nodes = self
         self.long_scans: WeakSet[Replies] = WeakSet()
         self.last_counts: dict[int, TableTotal] = {}
         self._frontier_ts = commit_ts
@@ -317,8 +319,8 @@ class RemoteStore(SystemStore):
                 body = ScanRequest(snapshot, low, high, PREFETCHED_ROWS, reverse, bytes_max=VALUE_BYTES_MAX)
                 request = Request(SCAN, body, high if reverse else low, self._turn, is_below=reverse)
                 requests[key] = begun.get(key) or self.router.send(request)
-        for key, request in reversed(requests.items()):  # the last reply mostly follows all others
-            waiting.wait(request)
+        waiting.wait_for_all(requests.values())
+        for key, request in reversed(requests.items()):
             if key not in begun:
                 begun[key] = request
                 self._begun_bytes += _scan_bytes(request)
@@ -331,6 +333,23 @@ class RemoteStore(SystemStore):
     ) -> ProjectedScan:
         """Start a scan of selected columns of a table. See `storage.store.Store`."""
         return RemoteColumnScan(self._replies(low, high, snapshot, projection=Projection(tuple(places), pack(added))))
+
+    def scan_matching(
+        self, low: bytes, high: bytes, snapshot: int, pushdown: Pushdown, *, reverse: bool = False
+    ) -> RemoteMatches | None:
+        """Start a scan of pairs that the storage nodes filter. See `storage.store.StorageNodes`."""
+        if len(encoded := pack(pushdown)) > ENCODED_BYTES_MAX:
+            return None
+        return RemoteMatches(self._replies(low, high, snapshot, is_reverse=reverse, pushdown=encoded))
+
+    def scan_reduced(
+        self, low: bytes, high: bytes, snapshot: int, pushdown: Pushdown, report: Callable[[int], None] | None
+    ) -> ProjectedScan | None:
+        """Start a scan of columns that the storage nodes filter, merge or cut. See `storage.store.StorageNodes`."""
+        if len(encoded := pack(pushdown)) > ENCODED_BYTES_MAX:
+            return None
+        projection = Projection(pushdown.places, pack(pushdown.added))
+        return RemoteColumnScan(self._replies(low, high, snapshot, projection=projection, pushdown=encoded), report)
 
     def sample(self, storage: int, snapshot: int, rows: int) -> RemoteScan:
         """Start a scan of at least about `rows` random rows of a table. The others stay at the storage nodes."""

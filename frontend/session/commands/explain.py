@@ -12,6 +12,7 @@ estimated without it (`frontend.sql.explain.work`).
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from contextlib import closing
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
@@ -32,6 +33,7 @@ from frontend.sql.planner.cost import Estimates
 from frontend.transaction import dpu
 from frontend.types import oids
 from storage.mvcc.logical_sizes import finish
+from storage.waiting import own_waits_count
 
 if TYPE_CHECKING:
     from frontend.services.plans.plan_cache import Arguments, PlannedStatement
@@ -83,7 +85,7 @@ def _explain(
         compiled = planned.columnar.preview(client.runner.execution(arguments.values), compiled)
     state: ExecutionState | None = None
     started = perf_counter()
-    written = 0, 0
+    written, waits = (0, 0), [0]
     if options.analyze:
         compiled = compile_plan(compiled.statement, instrument=True, is_remote=client.view.store.is_remote)
         state = client.runner.start(planned, arguments.values)
@@ -91,7 +93,7 @@ def _explain(
         written = len(transaction.writes), transaction.buffer.bytes
         started = perf_counter()
         finished = [compiled]
-        yield from drain(_steps(planned, state, finished), lambda rows: None)
+        yield from drain(_counting_waits(_steps(planned, state, finished), waits), lambda rows: None)
         compiled = finished[0]
         written = len(transaction.writes) - written[0], transaction.buffer.bytes - written[1]
     execution, used = perf_counter() - started, client.meter.since(reading)
@@ -115,6 +117,8 @@ def _explain(
         document["Triggers"] = []
         if options.summary:
             document["Execution Time"] = round(execution * 1000, 3)
+            if client.view.store.is_remote:
+                document["Storage Round Trips"] = waits[0]
     if options.verbose and (options.analyze or options.costs):
         work = used if options.analyze else _estimate_work(client, by_rows, used[0])
         document[dpu.ESTIMATE_KEY] = dpu.estimate(*work, is_multi_region=client.services.usage.is_multi_region())
@@ -124,12 +128,23 @@ def _explain(
     return [(line,) for line in render(document, options)]
 
 
-def _steps(planned: PlannedStatement, state: ExecutionState, plans: list[CompiledPlan]) -> Iterator[Any]:
+def _steps(planned: PlannedStatement, state: ExecutionState, plans: list[CompiledPlan]) -> Generator[Any, None, None]:
     """Run `plans[0]`, and replace it if the rows come from another plan, which uses columns."""
     if planned.columnar is None:
         yield from plans[0].run(state)
     else:
         plans[0] = yield from planned.columnar.steps(state, plans[0])
+
+
+def _counting_waits(steps: Generator[Any, None, None], waits: list[int]) -> Iterator[Any]:
+    """Yield the steps, and add their waits for storage nodes to `waits[0]`. Each step may run on another greenlet."""
+    with closing(steps):
+        before = own_waits_count()
+        for step in steps:
+            waits[0] += own_waits_count() - before
+            yield step
+            before = own_waits_count()
+        waits[0] += own_waits_count() - before
 
 
 def _estimate_work(client: Client, plan: logical.Plan, planning_seconds: float) -> tuple[float, float, float]:

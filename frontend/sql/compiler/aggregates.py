@@ -25,6 +25,8 @@ from frontend.sql.compiler.codegen import Binding, Scope, row_code
 from frontend.sql.compiler.expressions import instantiate, is_atom
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
+from frontend.sql.compiler.pushdown import WEIGHT, push_merge
+from frontend.sql.compiler.subquery_lookups import with_lookups
 from frontend.sql.executor import grouping, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
@@ -72,6 +74,16 @@ class _Call:
             create = partial(create, argument_types=tuple(kinds))
         self.create = create
         self.hypothetical = call.within_group and aggregate_by_oid(call.proc_oid).kind == "h"
+
+    def take_merged_rows(self, call: logical.AggregateCall) -> None:
+        """Switch to `call`, whose argument may be a partial aggregate. In count and avg, rows have weights."""
+        self.call = call
+        if self.inline is not None and call.signature.startswith(("count(", "avg(")):
+            initial, step, final = self.inline
+            assert step.endswith("+= 1")
+            self.inline = initial, f"{step.removesuffix('1')}{{{len(call.arguments)}}}", final
+            weight = logical.ColumnRef(type=oids.INT8, id=WEIGHT)
+            self.call = replace(call, arguments=(*call.arguments, weight), star=False)
 
     def creation(self) -> str:
         """Return the source of a call that creates a new accumulator."""
@@ -229,9 +241,21 @@ def produce_aggregate(pipe: Pipeline, node: logical.Aggregate, scope: Scope, nee
         for column, call in zip(node.columns[key_count:], node.aggregates, strict=False)
         if column.id in needed or walk.is_volatile(call)
     ]
+    source = _remote_input(pipe, node, [call for _, call in calls]) if pipe.module.is_remote else node.input
     used = references((node.keys, *[(each.call.arguments, each.call.filter, each.call.order_by) for _, each in calls]))
     emit = _single if not node.keys and node.grouping_sets is None else _grouped
-    emit(pipe, node, scope, calls, used, consume)
+    emit(pipe, node, source, scope, calls, used, consume)
+
+
+def _remote_input(pipe: Pipeline, node: logical.Aggregate, calls: list[_Call]) -> logical.Plan:
+    """Have the storage nodes merge the input rows if they can, and return the plan that produces the input."""
+    planned = [each.call for each in calls]
+    merged = None if isinstance(node, OrderedAggregate) else push_merge(pipe, node.input, node.keys, planned)
+    if merged is None:
+        return with_lookups(pipe, node.input, (*node.keys, *planned))
+    for each, call in zip(calls, merged, strict=True):
+        each.take_merged_rows(call)
+    return node.input
 
 
 _Calls = list[tuple[logical.Column, _Call]]
@@ -257,7 +281,13 @@ def _account_memory(pipe: Pipeline, calls: _Calls, spill: str) -> Iterator[None]
 
 
 def _single(
-    pipe: Pipeline, node: logical.Aggregate, scope: Scope, calls: _Calls, used: Needed, consume: Consume
+    pipe: Pipeline,
+    node: logical.Aggregate,
+    rows: logical.Plan,
+    scope: Scope,
+    calls: _Calls,
+    used: Needed,
+    consume: Consume,
 ) -> None:
     function, module = pipe.function, pipe.module
     states = [module.fresh("a") for _ in calls]
@@ -271,20 +301,20 @@ def _single(
             call.step(state, inner)
         pipe.expressions.known.clear()
 
-    source = node.input
+    source = rows
     while isinstance(source, logical.Project) and not walk.is_volatile(source.expressions):
         source = source.input
     if (
         calls
         and not pipe.plans.instrument
         and isinstance(source, logical.Scan)
-        and all(call.call.star and call.call.filter is None and call.call.signature == "count()" for _, call in calls)
+        and all(call.call.filter is None and call.call.signature == "count()" for _, call in calls)
     ):
         pipe.count_into = states
     kept = "".join([f"{state}, " for state, (_, call) in zip(states, calls, strict=True) if call.keeps])
     spill = f"yield from {module.bind(grouping.spill_states, 'spill_states')}(state, ({kept}))"
     with _account_memory(pipe, calls, spill):
-        pipe.produce_all(node.input, scope, used, update)
+        pipe.produce_all(rows, scope, used, update)
     pipe.count_into = []
     found = dict(scope)
     for state, (column, call) in zip(states, calls, strict=True):
@@ -310,7 +340,13 @@ class _GroupingSet(NamedTuple):
 
 
 def _grouped(
-    pipe: Pipeline, node: logical.Aggregate, scope: Scope, calls: _Calls, used: Needed, consume: Consume
+    pipe: Pipeline,
+    node: logical.Aggregate,
+    rows: logical.Plan,
+    scope: Scope,
+    calls: _Calls,
+    used: Needed,
+    consume: Consume,
 ) -> None:
     function, module = pipe.function, pipe.module
     key_count = len(node.keys)
@@ -367,7 +403,7 @@ def _grouped(
         for each, spill in zip(sets, spills, strict=True):
             stack.enter_context(function.spill_when_large(each.groups, each.newest, spill, hashed=True))
         stack.enter_context(_account_memory(pipe, calls, "; ".join(spills)))
-        pipe.produce_all(node.input, scope, used, update)
+        pipe.produce_all(rows, scope, used, update)
     if instrument := pipe.plans.instrument_of(pipe, node):
         function.line(f"{instrument}.record_hash_table({sets[0].groups}, {sets[0].newest})")
     source = ", ".join([f"{each.groups}.values()" for each in sets])

@@ -26,6 +26,7 @@ from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Function, Scope, row_bindings
 from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.row_writer import RowWriter, check_option_violation, row_writer, with_generated
+from frontend.sql.compiler.subquery_lookups import with_lookups
 from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.executor import dml_errors
 from frontend.sql.plan import logical
@@ -552,6 +553,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
     used = frozenset(
         {node.key_id, node.row_id, *references((node.assignments, node.returning, node.target.view_checks))}
     )
+    source = with_lookups(pipe, node.source, node.assignments) if pipe.module.is_remote else node.source
     is_ahead = pipe.may_compute_ahead((node.source, node.assignments), (node.returning, node.target))
     if is_ahead and function.kind != "plain" and writer.checked_keys(changed):
 
@@ -567,7 +569,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
                 store(inner)
 
         new_rows = _new_rows(pipe, writer, node.assignments, assign_ahead, changed)
-        pipe.produce_prefetching(node.source, scope, used, new_rows, store_assigned)
+        pipe.produce_prefetching(source, scope, used, new_rows, store_assigned)
     else:
 
         def each(inner: Scope) -> None:
@@ -575,7 +577,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
                 _assign(pipe, node.assignments, inner, old, new)
                 store(inner)
 
-        pipe.produce(node.source, scope, used, each)
+        pipe.produce(source, scope, used, each)
     triggers.end()
     _report_count(function)
 

@@ -19,7 +19,8 @@ not guarded by CASE, AND or OR, and otherwise for the first row that needs them.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeGuard
 
@@ -233,6 +234,13 @@ class Expressions:
         if not self._lazy and (self.in_scan_filter or not _is_stable(expression)):
             return self.function.hoist(code)
         return self._on_first_use(code)
+
+    @contextmanager
+    def unhoisted(self) -> Iterator[None]:
+        """Keep the expressions that are compiled in this context from raising errors before they are reached."""
+        self._lazy += 1
+        yield
+        self._lazy -= 1
 
     def _on_first_use(self, code: str) -> str:
         """Return source that computes `code` when it is first reached, and reuses the value afterward."""

@@ -17,6 +17,7 @@ from typing import Any
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.expressions import is_atom, is_none
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
+from frontend.sql.compiler.pushdown import WEIGHT, push_cut, push_merge
 from frontend.sql.executor import operators, sorting
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort
@@ -114,6 +115,8 @@ def produce_sort(
 
     if stop:
         pipe.row_goal = bound
+    elif bound is not None and module.is_remote:
+        push_cut(pipe, node, wanted, bound)
     spill = pipe.spilled(sorting.spill_sorted, rows, module.bind(order, "order"))
     if bound is not None:  # After a spill, stop trimming: keep every row that beats the current cutoff.
         spill += f"; {worst}_full = {1 << 60}"
@@ -198,9 +201,14 @@ def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, neede
         function.line(f"{name} = {key}")
         with function.block(f"if {name} not in {seen}:"):
             function.line(f"{seen}.add({name})")
+            inner.pop(WEIGHT, None)  # From here on, a merged row counts once.
             consume(inner)
 
     used = references(node.on) if node.on is not None else produced_columns(node)
+    if pipe.module.is_remote and node.on is None and pipe.row_goal is None and not function.may_stop:
+        push_merge(
+            pipe, node.input, tuple([logical.ColumnRef(type=each.type, id=each.id) for each in node.columns]), ()
+        )
     with pipe.spilling_set(seen, name):
         pipe.produce(node.input, scope, needed | used, first)
 

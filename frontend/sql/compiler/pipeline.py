@@ -18,7 +18,7 @@ ids of the node's columns that operators above it use, and `consume(scope)` emit
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -33,6 +33,7 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.sql.compiler.plan import PlanCompiler
+    from frontend.sql.compiler.pushdown import PushdownPlan
 
 Consume = Callable[[Scope], None]
 Needed = frozenset[int]
@@ -60,6 +61,11 @@ class Derived(NamedTuple):
 
 class Pipeline:
     """One generated function under construction, with the expression and plan compilers that emit code into it."""
+
+    pushdown: PushdownPlan | None = None
+    """What storage nodes do for the scan that is emitted next. An operator above that scan sets it."""
+    partition_pushdowns: Sequence[PushdownPlan] = ()
+    """The same for each arm of the `Append` that is emitted next, if their rows are merged."""
 
     def __init__(self, plans: PlanCompiler, function: Function) -> None:
         self.plans = plans
@@ -105,10 +111,10 @@ class Pipeline:
     def attempted(self, emit: Callable[[], str]) -> str:
         """Return a local that holds the value of the source that `emit` returns, or None if evaluating it fails.
 
-        This is for values that only guide prefetching. The code that needs such a value computes it again.
+        This is for values that only guide prefetching or a pushdown. The code that needs one computes it again.
         """
         name = self.module.fresh("x")
-        with self.function.block("try:"):
+        with self.function.block("try:"), self.expressions.unhoisted():
             self.function.line(f"{name} = {emit()}")
         self.function.line(f"except {self.module.bind(SqlError, 'SqlError')}: {name} = None")
         return name
@@ -278,6 +284,8 @@ class Pipeline:
         row = self.module.fresh("r")
         name, outer = self.sub_function("ahead", "rows", (node, derived.expressions), scope, write, ("goal",))
         call = f"{name}({', '.join(['state', str(None if goal == SOME else goal), *outer])})"
+        if goal is None and not may_stop and not walk.has_effects((node, derived.expressions)):
+            call = f"{self.module.bind(prefetching.full_batches, 'full_batches')}({call})"
         prefetch = derived.prefetch("[each[-1] for each in batch]")
         found = scope | row_bindings(row, ids)
         self.consume_batches(call, row, lambda: consume(found, f"{row}[-1]"), partial(self.prefetching, call=prefetch))

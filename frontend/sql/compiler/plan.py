@@ -27,11 +27,13 @@ from frontend.sql.compiler import (
     relations,
     scans,
     set_operations,
+    subquery_lookups,
     windows,
 )
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, is_hashable_comparison, is_none
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
+from frontend.sql.compiler.pushdown import WEIGHT
 from frontend.sql.executor import operators, values
 from frontend.sql.executor.instrumentation import Instrument
 from frontend.sql.executor.state import Batch, ExecutionState
@@ -264,6 +266,7 @@ PRODUCERS: dict[type, Producer] = {
     **ordering.PRODUCERS,
     **ordered_runs.PRODUCERS,
     **set_operations.PRODUCERS,
+    **subquery_lookups.PRODUCERS,
     **windows.PRODUCERS,
     **dml.PRODUCERS,
 }
@@ -271,7 +274,7 @@ PRODUCERS: dict[type, Producer] = {
 
 _PASS_GOAL_ON = (
     logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin,
-    NestedLoop, OneTimeFilter, logical.SetOperation, logical.ProjectSet, logical.Append,
+    NestedLoop, OneTimeFilter, logical.SetOperation, logical.ProjectSet, logical.Append, subquery_lookups.Prefetch,
 )  # fmt: skip
 """Node types that pass the number of rows needed (`Pipeline.row_goal`) on to their input."""
 
@@ -402,6 +405,8 @@ class PlanCompiler:
         def counting(scope: Scope) -> None:
             function.line(f"{now} = {clock}()")
             function.line(f"{instrument}.record_row({now})")
+            if WEIGHT in scope:
+                function.line(f"{instrument}.rows += {scope[WEIGHT].code} - 1")
             consume(scope)
             function.line(f"{instrument}.began += {clock}() - {now}")
 

@@ -17,6 +17,8 @@ from frontend.errors import unsupported
 from frontend.evaluation import costs
 from frontend.sql.compiler.codegen import Binding, Scope, row_bindings, row_code
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
+from frontend.sql.compiler.pushdown import plan_filter
+from frontend.sql.compiler.subquery_lookups import filter_with_lookups, with_lookups
 from frontend.sql.executor import operators, spilling
 from frontend.sql.executor.cte_rows import CteRows
 from frontend.sql.executor.values import flattened
@@ -45,7 +47,12 @@ VALUES_CODE_MAX = 20  # Longer VALUES lists are built with one statement per row
 
 def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit a filter that passes the rows for which the condition is TRUE."""
-
+    goal = None if pipe.row_goal is None else SOME
+    if pipe.module.is_remote:
+        node = filter_with_lookups(pipe, node)
+        pipe.pushdown = pipe.pushdown or plan_filter(pipe, node)
+        if pipe.pushdown is not None and not pipe.pushdown.unsettled:
+            goal = pipe.row_goal  # Storage nodes count the rows that pass.
     is_on_scan = isinstance(node.input, logical.Scan)
 
     def passed(inner: Scope) -> None:
@@ -58,8 +65,7 @@ def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: N
                 pipe.function.line(line)
             consume(inner)
 
-    if pipe.row_goal is not None:
-        pipe.row_goal = SOME
+    pipe.row_goal = goal
     if is_on_scan:
         pipe.filter_columns = references(node.condition)
     pipe.produce(node.input, scope, needed | references(node.condition), passed)
@@ -88,7 +94,9 @@ def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed:
         consume(found)
 
     mine = produced_columns(node.input)
-    pipe.produce(node.input, scope, references(tuple([expression for _, expression in wanted])), computed)
+    expressions = tuple([expression for _, expression in wanted])
+    source = with_lookups(pipe, node.input, expressions) if pipe.module.is_remote else node.input
+    pipe.produce(source, scope, references(expressions), computed)
 
 
 def produce_one_row(pipe: Pipeline, node: logical.OneRow, scope: Scope, needed: Needed, consume: Consume) -> None:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Derived, Needed, Pipeline
+from frontend.sql.compiler.pushdown import WEIGHT, PushdownPlan
 from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_hints, spilling
 from frontend.sql.executor.numeric_cache import stored_numbers
 from frontend.sql.executor.values import flattened
@@ -36,6 +38,8 @@ FIRST_CHUNK = 8
 RANGE_WORK = 16  # What starting a range scan counts toward `WORK_MAX`.
 ROW_WORK = 4
 _SIGNED = (oids.INT2, oids.INT4, oids.INT8)
+_FROM_KEY = frozenset([logical.ROW_KEY, logical.CTID, logical.XMIN])
+_NOT_FROM_ROW = _FROM_KEY | {logical.TABLEOID, logical.CMIN, logical.CMAX, logical.XMAX}
 
 
 def produce_scan(pipe: Pipeline, node: logical.Scan, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -73,9 +77,8 @@ class _Reader:
             if column.id in needed
         ]
         attributes = {attribute for _, attribute in self.wanted}
-        pseudo = {logical.ROW_KEY, logical.CTID, logical.XMIN}
-        self.with_key = bool(attributes & pseudo)
-        self.with_row = bool(attributes - pseudo - {logical.TABLEOID, logical.CMIN, logical.CMAX, logical.XMAX})
+        self.with_key = bool(attributes & _FROM_KEY)
+        self.with_row = bool(attributes - _NOT_FROM_ROW)
         types = [self.table.columns[number - 1].type for number in self.table.key_columns]
         self._has_integer_key = len(types) == 1 and types[0] in _SIGNED
         if logical.CTID in attributes and self._has_integer_key and not self.table.row_key:
@@ -117,6 +120,41 @@ class _Reader:
         places = tuple([attribute - 1 for attribute in attributes])
         added = self.module.bind(values_added_later(self.table.columns), "added")
         return self.module.bind(places, "places"), added
+
+    def pushed_scan(
+        self, plan: PushdownPlan, scope: Scope, between: str, reverse: str, limit: str, *, may_use_columns: bool
+    ) -> tuple[str, bool, Scope]:
+        """Emit the preparation of a scan whose rows the storage nodes process.
+
+        Args:
+            between, reverse: The source of the scan's bounds, and of its argument for the direction.
+            limit: The source of the number of rows for which the scan first asks, or "0".
+
+        Returns:
+            The source of the call that starts the scan, whether it returns tuples of columns instead of pairs, and
+            `scope` with the bindings of a row's weight and partial aggregates.
+        """
+        pipe, bind, row = self.pipe, self.module.bind, self.row
+        added, report = values_added_later(self.table.columns), "None"
+        if instrument := pipe.plans.instrument_of(pipe, self.node):
+            recorded = f"{bind(plan, 'plan')}, {plan.bound or limit}"
+            report = f"{bind(partial, 'partial')}({instrument}.record_pushdown, {recorded})"
+        has_columns = (may_use_columns or plan.has_weights) and self.columns() is not None
+        if not (has_columns or plan.has_weights):
+            pushdown = plan.emit(pipe, plan.template(sorted(plan.tested), added), scope)
+            return f"{self.reads}.scan_matching({between}, {pushdown}, {report}{reverse})", False, scope
+        attributes = [*self._places] or ([] if plan.partials else [1])  # Rows without any column could not be counted.
+        template, scope = plan.template(attributes, added), dict(scope)
+        for place, each in enumerate(plan.partials, len(attributes)):
+            column, value = self.table.columns[each.attribute - 1], f"{row}[{place}]"
+            restore = restorer(column.type, column.fields) if each.role != "count" else None
+            scope[each.id] = Binding(value if restore is None else f"{bind(restore, 'restore')}({value})")
+        if plan.has_weights:
+            width, weight = len(template.places), self.module.fresh("weight")
+            self._restored.append(f"{weight} = {row}[{width}] if len({row}) > {width} else 1")
+            scope[WEIGHT] = Binding(weight, False)
+        arguments = f"{between}, {bind(template, 'pushdown')}, {plan.emit(pipe, template, scope)}, {report}"
+        return f"{self.reads}.scan_reduced({arguments})", True, scope
 
     def _is_first(self, attribute: int) -> bool:
         first = self._filter_columns
@@ -287,7 +325,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     goal, pipe.row_goal = pipe.row_goal, None
     indexed = path is not None and path.index is not None
     counters, pipe.count_into = pipe.count_into, []
-    chunk = whole = str(INDEX_CHUNK if indexed else CHUNK)
+    chunk = whole = str(INDEX_CHUNK if indexed and not module.is_remote else CHUNK)
     if goal is not None:
         chunk = module.fresh("size")
         function.line(f"{chunk} = {FIRST_CHUNK if goal == SOME else f'{goal} if 0 < {goal} < {whole} else {whole}'}")
@@ -301,8 +339,19 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     if is_repeated:
         function.count_shared_work(RANGE_WORK)
     reverse = ", reverse=True" if path is not None and path.reverse else ""
+    if pipe.pushdown is not None:
+        pushed, pipe.pushdown = pipe.pushdown, None
+        assert pushed.scan is reader.node
+        takes_all = goal is None and (path is None or not (reverse or function.may_stop))
+        limit = "0" if goal is None else chunk
+        opening, has_columns, scope = reader.pushed_scan(
+            pushed, scope, between, reverse, limit, may_use_columns=takes_all
+        )
     # If only a few rows are needed, read by row: a columnar read decodes a whole page.
-    columns = reader.columns() if path is None and bounds is None and goal is None else None
+    elif path is None and bounds is None and goal is None and (columns := reader.columns()) is not None:
+        opening, has_columns = f"{reader.reads}.scan_columns({between}, {', '.join(columns)})", True
+    else:
+        opening, has_columns = f"{reader.reads}.scan({between}{reverse})", False
     # Metering a whole batch is faster, but would count rows that a loop which stops early never reaches.
     fetch = "fetch" if goal is None and not function.may_stop else "each"
     is_counting = bool(counters) and not (reader.with_row or reader.with_key)
@@ -310,13 +359,14 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     if is_counted:
         known = function.local(f"{reader.reads}.count_rows({reader.table.storage})", "n")
         function.line(f"if {known} is not None: {' = '.join(counters)} = {counters[0]} + {known}")
-        function.line(f"{scan} = {reader.reads}.scan({between}{reverse}) if {known} is None else None")
-    elif columns is not None:
-        function.line(f"{scan} = {reader.reads}.scan_columns({between}, {', '.join(columns)})")
+        function.line(f"{scan} = {opening} if {known} is None else None")
     else:
-        function.line(f"{scan} = {reader.reads}.scan({between}{reverse})")
+        function.line(f"{scan} = {opening}")
     with function.block(f"while {scan} is not None and not {scan}.done:" if is_counted else f"while not {scan}.done:"):
-        if is_counting:
+        if has_columns:
+            with function.block(f"for {reader.row} in {scan}.fetch():"):
+                emit()
+        elif is_counting:
             count = function.local(f"len({scan}.fetch(1024))", "n")
             function.line(f"{' = '.join(counters)} = {counters[0]} + {count}")
             if is_repeated:
@@ -336,9 +386,6 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
             with function.block(f"for _, {entry} in {scan}.{fetch}({chunk}):"):
                 if reader.with_key:
                     function.line(f"{reader.key} = {rows} + {entry}")
-                emit()
-        elif columns is not None:
-            with function.block(f"for {reader.row} in {scan}.fetch():"):
                 emit()
         else:
             value = module.fresh("v")

@@ -14,6 +14,7 @@ from frontend.errors import SqlError
 from frontend.sql.compiler.codegen import Scope, row_bindings, row_code
 from frontend.sql.compiler.ordering import row_key_code
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
+from frontend.sql.compiler.pushdown import WEIGHT
 from frontend.sql.executor import spilling
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import references
@@ -108,12 +109,15 @@ def produce_append(pipe: Pipeline, node: logical.Append, scope: Scope, needed: N
     goal = SOME if pipe.row_goal is not None and ENABLED.early_stop else None
     pipe.row_goal = None
     outer = tuple([logical.ColumnRef(type=0, id=identity) for identity in references(node) if identity in scope])
+    pushdowns, pipe.partition_pushdowns = pipe.partition_pushdowns, ()
+    if pushdowns:
+        ids += [WEIGHT, *[each.id for each in pushdowns[0].partials]]
     names: list[str] = []
     arguments: list[str] = []
-    for arm in node.arms:
+    for number, arm in enumerate(node.arms):
 
-        def rows(inner: Pipeline, given: Scope, arm: logical.Plan = arm) -> None:
-            inner.row_goal = goal
+        def rows(inner: Pipeline, given: Scope, arm: logical.Plan = arm, number: int = number) -> None:
+            inner.row_goal, inner.pushdown = goal, pushdowns[number] if pushdowns else None
             inner.function.may_stop = function.may_stop
             inner.push_rows(arm, given, ids)
 

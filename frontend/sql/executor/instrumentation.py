@@ -34,6 +34,8 @@ class Instrument(Struct, eq=False):
         startup_seconds: Time until the first row, summed over all loops.
         total_seconds: Time until the end, summed over all loops.
         memory: Space used; None if the node stores no rows.
+        pushdown: For a scan, the `PushdownPlan` if any storage node has applied it.
+        pushed_limit: The number of rows for which such a scan first asks, or 0 if it asks for all.
     """
 
     rows: int = 0
@@ -43,6 +45,8 @@ class Instrument(Struct, eq=False):
     startup_seconds: float = 0.0
     total_seconds: float = 0.0
     memory: Memory | None = None
+    pushdown: Any = None
+    pushed_limit: int = 0
     _last: float = 0.0
     _is_first: bool = False
 
@@ -60,6 +64,11 @@ class Instrument(Struct, eq=False):
         if self._is_first:
             self._is_first = False
             self.startup_seconds += now - self.began
+
+    def record_pushdown(self, pushdown: Any, limit: int, rejected_count: int) -> None:
+        """Record that storage nodes have applied a scan's pushdown. The rows that they rejected count as produced."""
+        self.pushdown, self.pushed_limit = pushdown, limit
+        self.rows += rejected_count
 
     def end(self, now: float) -> None:
         """Record that the node has produced its last row in this loop."""

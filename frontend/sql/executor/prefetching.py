@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from frontend.errors import SqlError
 from storage.encoding.keys import PREFIX_LENGTH, prefix
 
 if TYPE_CHECKING:
@@ -23,6 +24,9 @@ Range = tuple[bytes, bytes]
 BATCH_ITEMS = 256
 """The number of rows or list values whose lookups are fetched together."""
 
+GATHERED_BATCHES_MAX = 64
+"""After this many short batches, their rows are passed on even if they are few, because a client may be waiting."""
+
 _ROWS = prefix(0, 0)[-2:]
 _TABLE_END = PREFIX_LENGTH - len(_ROWS)
 
@@ -33,6 +37,27 @@ def prefetching(items: Iterable[Item], prefetch: Callable[[list[Item]], Any]) ->
     while batch := list(islice(waiting, BATCH_ITEMS)):
         prefetch(batch)
         yield from batch
+
+
+def full_batches(batches: Iterable[Any]) -> Iterator[Any]:
+    """Yield a generated function's rows in multiples of `BATCH_ITEMS`, and empty batches while it holds rows back.
+
+    A filter or an index scan returns short batches, each of which would cost its own round trips.
+    """
+    rows: list[Any] = []
+    try:
+        for number, batch in enumerate(batches, 1):
+            if type(batch) is not list:
+                yield batch
+                continue
+            rows += batch
+            count = len(rows) - len(rows) % BATCH_ITEMS if number % GATHERED_BATCHES_MAX else len(rows)
+            ready, rows = rows[:count], rows[count:]
+            yield ready
+    except SqlError:
+        yield rows  # The consumer may stop, or fail differently, at an earlier row.
+        raise
+    yield rows
 
 
 def prefetch_keys(reader: Reader, keys: Iterable[bytes | None], *, with_rows: bool = False) -> None:

@@ -101,6 +101,11 @@ class ExpressionFormatter:
             return f"{text} DESC" + ("" if key.nulls_first else " NULLS LAST")
         return f"{text} NULLS FIRST" if key.nulls_first else text
 
+    def aggregate(self, call: logical.AggregateCall, own: frozenset[int]) -> str:
+        """Format an aggregate call. `own` is as for `condition`."""
+        self._own, self._is_qualified = own, self._has_several or self._is_verbose
+        return self._aggregate(call)
+
     def _column(self, identity: int) -> str:
         defined = self._defined.get(identity)
         if defined is not None and self._depth < _DEPTH_MAX:

@@ -96,7 +96,8 @@ def structured_node(node: Node, options: Options) -> Node:
 _SHOWN = (
     "Output", "One-Time Filter", "Recheck Cond", "Index Cond", "Hash Cond", "Join Filter",
     "Rows Removed by Join Filter", "Sort Key", "Presorted Key", "Group Key", "Rows Removed by Index Recheck", "Filter",
-    "Rows Removed by Filter", "Conflict Resolution", "Conflict Arbiter Indexes",
+    "Rows Removed by Filter", "Conflict Resolution", "Conflict Arbiter Indexes", "Storage Filter", "Storage Group Key",
+    "Storage Aggregates", "Storage Sort Key", "Storage Limit",
 )  # fmt: skip
 
 
@@ -106,6 +107,8 @@ def render(document: dict[str, Any], options: Options) -> list[str]:
     if document.get("Settings"):
         lines.append("Settings: " + ", ".join([f"{name} = '{value}'" for name, value in document["Settings"].items()]))
     lines += [f"{key}: {document[key]:.3f} ms" for key in ("Planning Time", "Execution Time") if key in document]
+    if "Storage Round Trips" in document:
+        lines.append(f"Storage Round Trips: {document['Storage Round Trips']}")
     if dpu.ESTIMATE_KEY in document:
         lines += dpu.estimate_lines(document[dpu.ESTIMATE_KEY])
     return lines

@@ -34,6 +34,7 @@ from frontend.types.pg_type import pg_type_rows
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.sql.compiler.plan import CompiledPlan
+    from frontend.sql.compiler.pushdown import PushdownPlan
     from frontend.sql.executor.instrumentation import Instrument
     from frontend.sql.executor.state import ExecutionState
     from storage.catalog.catalog import Catalog
@@ -195,7 +196,7 @@ class PlanDescriber:
 
     def _describe(self, plan: logical.Plan) -> Node:
         if isinstance(plan, logical.Scan):
-            return self._scan(plan)
+            return self._scan(plan) | self._pushdown(plan)
         if isinstance(plan, OneTimeFilter):
             text = self._texts.condition(plan.condition)
             return {"Node Type": "Result", "One-Time Filter": text, "Plans": self._children(plan.input)}
@@ -422,6 +423,26 @@ class PlanDescriber:
         if path.conditions:
             found["Index Cond"] = self._all_of(plan, path.conditions)
         return found
+
+    def _pushdown(self, plan: logical.Scan) -> Node:
+        """Describe what storage nodes have done for a scan.
+
+        The number of rows that they sent is left out. It could tell how many rows that a policy hides pass a condition.
+        """
+        instrument = self._instrument(plan)
+        if instrument is None or instrument.pushdown is None:
+            return {}
+        pushdown: PushdownPlan = instrument.pushdown
+        texts, own = self._texts, walk.produced_columns(plan)
+        keys = [plan.columns[plan.attributes.index(number)] for number in sorted(pushdown.keys or ())]
+        found = {
+            "Storage Filter": pushdown.sent and _joined([texts.condition(part, own) for part in pushdown.sent]),
+            "Storage Group Key": [texts.condition(logical.ColumnRef(type=key.type, id=key.id), own) for key in keys],
+            "Storage Aggregates": [texts.aggregate(call, own) for call in pushdown.calls if not call.distinct],
+            "Storage Sort Key": pushdown.sort_key and texts.sort_key(pushdown.sort_key),
+            "Storage Limit": instrument.pushed_limit,
+        }
+        return {key: value for key, value in found.items() if value}
 
     def _all_of(self, plan: logical.Scan, conditions: Sequence[logical.Expression]) -> str:
         return _joined([self._texts.index_condition(item, walk.produced_columns(plan)) for item in conditions])

@@ -22,6 +22,7 @@ from frontend.sql.executor.values import flattened
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
+from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.sql.plan.physical import (
     AccessPath,
     ColumnarScan,
@@ -51,7 +52,7 @@ from frontend.sql.planner.access_paths import (
     stripped,
 )
 from frontend.sql.planner.partitions import partition_scan
-from frontend.sql.planner.probes import Probes, is_known_at_start
+from frontend.sql.planner.probes import Probes
 from frontend.sql.planner.sampling import IndexedExpression, KnownColumn
 from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids

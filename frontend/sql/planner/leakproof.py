@@ -13,7 +13,7 @@ from frontend.builtin import catalog_rows
 from frontend.builtin.procs import proc_by_signature
 from frontend.sql.binder.collations import is_key
 from frontend.sql.plan import logical, walk
-from frontend.sql.planner.probes import is_known_at_start
+from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.types.casts import CastPath
 from frontend.types.collators import INDETERMINATE, string_form
 from frontend.types.pg_type import pg_type_rows

@@ -14,12 +14,12 @@ from collections.abc import Sequence
 
 from frontend.builtin import procs
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.sql.plan.nodes import replace
 from frontend.sql.planner.access_paths import stripped
 from frontend.sql.planner.cost import reference_to
 from frontend.sql.planner.leakproof import is_leakproof, may_substitute
 from frontend.sql.planner.partitions import expanded
-from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 
 _ROWS_MAX = logical.Constant(type=oids.INT8, value=1 << 40)

@@ -20,6 +20,7 @@ from typing import Any
 from frontend.sql.binder.collations import as_key
 from frontend.sql.executor.numeric_cache import VALUES_MAX
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.sql.plan.hashing import is_plain_equality
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import (
@@ -60,7 +61,7 @@ from frontend.sql.planner.leakproof import is_leakproof, may_leak, may_substitut
 from frontend.sql.planner.limits import push_down_limit, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.partitions import expanded
-from frontend.sql.planner.probes import Probes, is_known_at_start
+from frontend.sql.planner.probes import Probes
 from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics

@@ -17,23 +17,15 @@ import math
 from collections.abc import Callable, Hashable, Mapping
 from typing import Any, NamedTuple
 
-from frontend.builtin import registry
-from frontend.builtin.lookup import CHECK_DOMAINS
-from frontend.sql.plan import logical, walk
+from frontend.sql.plan import logical
+from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.sql.plan.value_identity import identity
-from storage.catalog.objects import FIRST_USER_OID
-from storage.catalog.type_oids import holds_labels
 
 PROBES_MAX = 24
 """Maximum number of probes per plan. Each costs a few microseconds per execution."""
 
 STEP = 4.0
 """The ratio between two estimates that get different plans."""
-
-_WITH_EFFECTS = tuple([f"{name}(" for name in ("txid_current", "pg_current_xact_id", *CHECK_DOMAINS)])
-"""Stable functions that may have a side effect."""
-
-_UNKNOWN_AT_START = (logical.ColumnRef, logical.Plan, logical.SetReturningCall)
 
 
 class Probe(NamedTuple):
@@ -122,30 +114,3 @@ class Probes:
         return is_known_at_start((one, other), immutable=True) and bool(
             self._outcome(Probe("identical", (one, other)), lambda _, a, b: identity(a) == identity(b) or None)
         )
-
-
-def is_known_at_start(node: object, *, immutable: bool = False) -> bool:
-    """Check whether expressions can be evaluated at statement start, without reads or side effects.
-
-    Args:
-        immutable: Also require that the value depends only on parameters.
-    """
-    for item in walk.walk(node):
-        if isinstance(item, _UNKNOWN_AT_START):
-            return False
-        if isinstance(item, logical.Call):
-            implementation = registry.SCALARS.get(item.signature)
-            if implementation is None or implementation.blocking or item.signature.startswith(_WITH_EFFECTS):
-                return False
-            if item.volatile == "v" or (immutable and item.volatile != "i"):
-                return False
-        elif isinstance(item, logical.Cast):
-            path = item.path.element or item.path
-            if path.method == "domain":  # a domain's CHECK may call any function
-                return False
-            if path.method == "io":  # the input of a user-defined type may check a domain too
-                if immutable or (path.target >= FIRST_USER_OID and not holds_labels(path.target)):
-                    return False
-            elif immutable and (function := registry.SCALARS.get(path.signature or "")) and function.context:
-                return False
-    return True

@@ -14,7 +14,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from frontend.sql.plan import logical, walk
-from frontend.sql.planner.probes import Probes, is_known_at_start
+from frontend.sql.plan.fixed_values import is_known_at_start
+from frontend.sql.planner.probes import Probes
 from frontend.types import oids
 
 

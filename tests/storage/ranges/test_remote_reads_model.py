@@ -21,6 +21,7 @@ from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import scans
 from storage.optimizations import ENABLED
+from storage.pushdown import Condition, Cut, Pushdown
 from storage.ranges import read_server, remote_scans, remote_store, router
 from storage.store import NEWEST
 from tests.soak import SOAK
@@ -39,7 +40,7 @@ TINY = (
     (read_server, "WAIT_SECONDS", 0.01), (remote_scans, "PAGE_ROWS", 1), (remote_scans, "SEGMENTS_MAX", 3),
     (remote_store, "KEYS_PER_REQUEST", 4), (remote_store, "REQUESTS_MAX", 2), (remote_store, "CACHE_BYTES_MIN", 6000),
     (router, "TICK_SECONDS", 0.001), (router, "PATIENCE_SECONDS", 0.002), (router, "SLOW_SECONDS", 0.02),
-    (router, "LONG_PATIENCE_SECONDS", 0.002),
+    (router, "LONG_PATIENCE_SECONDS", 0.002), (read_server, "REDUCED_ROWS_MAX", 6),
 )  # fmt: skip
 
 
@@ -90,6 +91,7 @@ class History:
 
     def disturb(self) -> None:
         chance = self.random
+        ENABLED.storage_pushdown = chance.random() < 0.8  # Otherwise the nodes answer as an earlier release does.
         for node in self.cluster.nodes:
             node.is_following, node.is_frozen = chance.random() < 0.7, chance.random() < 0.1
             if not node.is_frozen:
@@ -105,9 +107,8 @@ class History:
     async def read(self) -> None:
         view, chance = self.cluster.view, self.random
         snapshot = view.snapshot if chance.random() < 0.7 else max(view.snapshot - 10 * chance.randrange(20), 0)
-        what = chance.choice(
-            [self._inline, self._keys, self._keys, self._versions, self._totals, self._columns, self._scan, self._scan]
-        )
+        scans = [self._columns, self._scan, self._scan, self._matching, self._reduced]
+        what = chance.choice([self._inline, self._keys, self._keys, self._versions, self._totals, *scans])
         self.met[what.__name__] += 1
         if what == self._inline:
             await self._inline(snapshot)
@@ -172,6 +173,59 @@ class History:
         assert found == [tuple([*decode_stored(value), "added"][place] for place in places) for _, value in pairs]
         assert size == column_pages.size_of(pairs)
 
+    def _choose_range(self, snapshot: int) -> tuple[bytes, bytes, list[tuple[bytes, bytes]], int]:
+        """Return the bounds of a table or of its end, their pairs, and a number with which to compare the rows."""
+        table = self.random.choice(TABLES)
+        low, high = self.random.choice([table, table + bytes([1, 3])]), keys.successor(table)
+        pairs = sorted(pair for pair in seen(self.versions, snapshot).items() if low <= pair[0] < high)
+        return low, high, pairs, len(self.cluster.events) - self.random.randrange(40)
+
+    def _matching(self, snapshot: int) -> None:
+        (low, high, pairs, least), reverse = self._choose_range(snapshot), self.random.random() < 0.4
+        pushdown = Pushdown((1,), [None, None], condition=Condition(">=", 1), operands=[[least]])
+        scan = self.cluster.store.scan_matching(low, high, snapshot, pushdown, reverse=reverse)
+        assert scan is not None
+        rest, limit = pairs[::-1] if reverse else pairs, self.random.choice([1, 2, 40])
+        while not scan.done:
+            for pair, rejected in scan.fetch(limit):
+                count, size = rejected or (0, 0)
+                assert size == column_pages.size_of(rest[:count])
+                assert all(decode_stored(value)[1] < least for _, value in rest[:count])
+                assert pair is None or pair == rest[count]
+                rest = rest[count + (pair is not None) :]
+                self.met["rejected"] += count
+        assert not rest
+
+    def _reduced(self, snapshot: int) -> None:
+        (low, high, pairs, least), is_cut = self._choose_range(snapshot), self.random.random() < 0.3
+        pushdown = Pushdown(
+            places=(1, 2, 1),
+            added=[None, None, "added"],
+            is_range=low not in TABLES,
+            condition=Condition(">=", 1),
+            roles=() if is_cut else (("any", "plain"), ("key", "plain"), ("sum", "plain")),
+            cut=Cut(1, "plain", is_descending=False, has_nulls_first=False, operand=1) if is_cut else None,
+            operands=[[least], [2]],
+        )
+        rejected: list[int] = []
+        scan = self.cluster.store.scan_reduced(low, high, snapshot, pushdown, rejected.append)
+        assert scan is not None
+        rows: list[Any] = []
+        size = 0
+        while not scan.done:
+            rows += [(*row, 1)[:4] for row in scan.fetch()]
+            size += scan.fetched_bytes
+        assert size == column_pages.size_of(pairs)
+        assert sum(rejected) + sum(row[3] for row in rows) == len(pairs)
+        rows = [row for row in rows if row[0] >= least]
+        expected = [number for _, value in pairs if (number := decode_stored(value)[1]) >= least]
+        assert sum(row[3] for row in rows) == len(expected)
+        self.met["merged"] += len(expected) - len(rows)
+        if is_cut:
+            assert sorted(row[0] for row in rows)[:2] == sorted(expected)[:2]
+        else:
+            assert sum(row[2] for row in rows) == sum(expected)
+
     def _scan(self, snapshot: int) -> None:
         chance = self.random
         low = chance.choice([*PLACES, *chance.sample(KEYS, 3)])
@@ -195,6 +249,7 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
     for module, name, value in TINY:
         monkeypatch.setattr(module, name, value)
     monkeypatch.setattr(ENABLED, "row_cache", seed % 6 != 2)
+    monkeypatch.setattr(ENABLED, "storage_pushdown", True)
     if seed % 2:  # a scan's reply ends after one batch, even an empty one
         monkeypatch.setattr(read_server, "SLICE_SECONDS", -1)
 
@@ -226,5 +281,7 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
         await readers
         assert history.met["counted"]
         assert history.met["cached"]
+        assert history.met["rejected"]
+        assert history.met["merged"]
 
     with_cluster(tmp_path, test, ["north", "north", "south"], cache_bytes=0)
