@@ -62,6 +62,7 @@ class Side:
 
     def __init__(self, target: Target, texts: str = "same") -> None:
         self.target = target
+        self.processes = [target.process]  # A gateway's also include the other nodes of its cluster.
         self._texts = texts
         self._endings = map(ENDINGS[texts], count())
         self.sessions = {True: connect(target, values_in_text=True), False: connect(target, values_in_text=False)}

@@ -26,8 +26,8 @@ class Node(NodeProcess):
 
     log: Path
 
-    def __init__(self, data: Path, settings: Mapping[str, str], disk_bytes: int) -> None:
-        command = ["setsid", *START]  # Linux shares CPU time by session, and each node stands for a host
+    def __init__(self, data: Path, settings: Mapping[str, str], disk_bytes: int, start: Sequence[str]) -> None:
+        command = ["setsid", *start]  # Linux shares CPU time by session, and each node stands for a host
         if disk_bytes:
             script = f'mount -t tmpfs -o size={disk_bytes},mode=700 tmpfs "$0" && exec "$@"'
             command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(data), *command]
@@ -53,11 +53,12 @@ class Node(NodeProcess):
 class Cluster(dict[str, Node]):
     """The running nodes, by name. `cluster` creates one."""
 
-    def __init__(self, directory: Path, members: Sequence[str], stack: ExitStack) -> None:
+    def __init__(self, directory: Path, members: Sequence[str], stack: ExitStack, start: Sequence[str]) -> None:
         self._directory = directory
         self._certificates = directory / "certificates"
         self._ports = {name: free_port() for name in members}
         self._stack = stack
+        self._start = start
         self._certify("ca")
 
     def _certify(self, *arguments: str) -> None:
@@ -85,7 +86,7 @@ class Cluster(dict[str, Node]):
                 "peer_key_file": str(self._certificates / f"{name}.key"),
                 "join_seconds": "60",
             }
-            node = Node(self._directory / name, {**common, **settings}, disk_bytes)
+            node = Node(self._directory / name, {**common, **settings}, disk_bytes, self._start)
             node.launch()
             self[name] = node
             self._stack.callback(node.stop)
@@ -119,9 +120,9 @@ class Cluster(dict[str, Node]):
 
 
 @contextmanager
-def cluster(nodes: Mapping[str, Mapping[str, str]]) -> Iterator[Cluster]:
-    """Start nodes with `Cluster.add`, which must include all members, and stop all nodes at the end."""
+def cluster(nodes: Mapping[str, Mapping[str, str]], start: Sequence[str] = START) -> Iterator[Cluster]:
+    """Start nodes with `Cluster.add` and the command `start`, and stop them at the end. All members must be given."""
     with tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary, ExitStack() as stack:
-        started = Cluster(Path(temporary), [name for name in nodes if "journal" in nodes[name]["roles"]], stack)
+        started = Cluster(Path(temporary), [name for name in nodes if "journal" in nodes[name]["roles"]], stack, start)
         started.add(nodes)
         yield started

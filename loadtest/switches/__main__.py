@@ -28,8 +28,11 @@ from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
 from loadtest.compare import boreal_server
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.datasets import connect, loaded_servers
+from loadtest.scale.bulk import SHAPES
+from loadtest.scale.cluster import HOST, cluster
 from loadtest.single_node import memory_bytes
 from loadtest.switches.workloads import ACCESS_RULES, DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
+from loadtest.target import Target
 
 PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
 ROUND_SECONDS = 0.05
@@ -92,14 +95,26 @@ def node(tree: Path, data: Path, off: Sequence[str]) -> Iterator[Side]:
                 yield side
 
 
+@contextmanager
+def gateway(tree: Path, off: Sequence[str]) -> Iterator[Side]:
+    """Run the source tree `tree` as a member, two storage nodes and a gateway, with the switches `off` disabled."""
+    roles = SHAPES["separate roles"]
+    settings = {name: {"roles": each, "optimizations_off": ",".join(off)} for name, each in roles.items()}
+    with cluster(settings, start_command(tree)) as nodes:
+        side = Side(Target("Boreal", HOST, nodes["g1"].port, nodes["g1"].pid))
+        side.processes = [each.pid for each in nodes.values()]
+        with side.sessions[True], side.sessions[False]:
+            yield side
+
+
 def cpu_time_ms(side: Side, workload: Workload, chance: Random) -> float:
     """Repeat the operation for about `ROUND_SECONDS` of CPU time, and return the mean CPU time of one."""
-    before, count, used = cpu_time_seconds(side.target.process), 0, 0.0
+    before, count, used = sum(map(cpu_time_seconds, side.processes)), 0, 0.0
     while used < ROUND_SECONDS:
         for _ in range(more := count // 2 + 1):  # reading the CPU time takes longer than a short statement
             workload.operation(side, chance)
         count += more
-        used = cpu_time_seconds(side.target.process) - before
+        used = sum(map(cpu_time_seconds, side.processes)) - before
     return used * 1000 / count
 
 
@@ -208,7 +223,12 @@ def main() -> None:
                         print(compare(workload, off, on).row(",".join(group)), flush=True)
                     continue
                 for name in group:
-                    row = f"{compare(WORKLOADS[name], off, on).row(name)} {commit} |"
+                    if (workload := WORKLOADS[name]).needs_gateway:
+                        with gateway(tree, group) as gateway_off, gateway(tree, ()) as gateway_on:
+                            result = compare(workload, gateway_off, gateway_on)
+                    else:
+                        result = compare(workload, off, on)
+                    row = f"{result.row(name)} {commit} |"
                     print(row, flush=True)
                     record(row)
 

@@ -55,12 +55,16 @@ Measure = Literal["CPU time", "peak memory", "longest wait of another session"]
 
 
 class Workload(NamedTuple):
-    """An operation to repeat, the statements (separated by ";") that prepare it, and what is measured."""
+    """An operation to repeat, the statements (separated by ";") that prepare it, and what is measured.
+
+    If `needs_gateway` is set, the operation runs at a stateless gateway, whose database is empty before the setup.
+    """
 
     description: str
     operation: Operation
     setup: str = ""
     measure: Measure = "CPU time"
+    needs_gateway: bool = False
 
 
 _VALUES: dict[str, Callable[[Random], object]] = {
@@ -412,6 +416,12 @@ WORKLOADS: dict[str, Workload] = {
     "column_pages": TPCH[6],
     "wide_columns": sql("? over 2,000 documents", "SELECT count(*) FROM event WHERE doc ? 'coupon'", _EVENTS),
     "batched_reads": APPLICATIONS["orders of a week"],
+    "storage_pushdown": sql(
+        "20 of 100,000 rows without an index, at a gateway; all nodes together",
+        "SELECT * FROM visit WHERE product_id = {product}",
+        "CREATE TABLE visit AS SELECT i AS id, i % 5000 + 1 AS product_id, md5(i::text) AS session, now() AS at "
+        "FROM generate_series(1, 100000) i",
+    )._replace(needs_gateway=True),
     "tombstone_skip": sql(
         "job queue: poll for the oldest job after 2,000 were done",
         "SELECT * FROM job ORDER BY id LIMIT 1",

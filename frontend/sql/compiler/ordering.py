@@ -206,9 +206,8 @@ def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, neede
 
     used = references(node.on) if node.on is not None else produced_columns(node)
     if pipe.module.is_remote and node.on is None and pipe.row_goal is None and not function.may_stop:
-        push_merge(
-            pipe, node.input, tuple([logical.ColumnRef(type=each.type, id=each.id) for each in node.columns]), ()
-        )
+        keys = tuple([logical.ColumnRef(type=each.type, id=each.id) for each in node.columns])
+        push_merge(pipe, node.input, keys, ())
     with pipe.spilling_set(seen, name):
         pipe.produce(node.input, scope, needed | used, first)
 

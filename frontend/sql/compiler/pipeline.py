@@ -284,7 +284,8 @@ class Pipeline:
         row = self.module.fresh("r")
         name, outer = self.sub_function("ahead", "rows", (node, derived.expressions), scope, write, ("goal",))
         call = f"{name}({', '.join(['state', str(None if goal == SOME else goal), *outer])})"
-        if goal is None and not may_stop and not walk.has_effects((node, derived.expressions)):
+        takes_all = self.function.kind != "plain" and goal is None and not may_stop
+        if takes_all and not walk.has_effects((node, derived.expressions)):
             call = f"{self.module.bind(prefetching.full_batches, 'full_batches')}({call})"
         prefetch = derived.prefetch("[each[-1] for each in batch]")
         found = scope | row_bindings(row, ids)

@@ -54,8 +54,9 @@ def full_batches(batches: Iterable[Any]) -> Iterator[Any]:
             count = len(rows) - len(rows) % BATCH_ITEMS if number % GATHERED_BATCHES_MAX else len(rows)
             ready, rows = rows[:count], rows[count:]
             yield ready
-    except SqlError:
-        yield rows  # The consumer may stop, or fail differently, at an earlier row.
+    except SqlError as error:
+        if error.sqlstate.startswith(("2", "P0")):  # as in `Function.defer_errors`
+            yield rows
         raise
     yield rows
 
