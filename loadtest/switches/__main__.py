@@ -71,7 +71,7 @@ class Result(NamedTuple):
 
     def row(self, switch: str) -> str:
         """Format the result as a row of a Markdown table."""
-        description, _, _, measure = self.workload
+        description, measure = self.workload.description, self.workload.measure
         unit = "MB" if measure == "peak memory" else "ms"
         note = "" if measure == "CPU time" else f" ({measure})"
         off, on, ratio = (f"{each:,.{2 if each < 10 else 0}f}" for each in self[1:])
