@@ -87,12 +87,16 @@ class RowScan:
 
         The result may be empty before the end of the scan; check `done`.
         """
+        return zip(*self.fetch_columns(), strict=True)
+
+    def fetch_columns(self) -> list[list[Any]]:
+        """Return the same as `fetch`, as one list for each column."""
         pairs = self._scan.fetch(PAGE_ROWS)
         self.done, self.fetched_bytes = self._scan.done, size_of(pairs)
         if pairs:
             self.resume = pairs[-1][0] + AFTER_VERSIONS
         rows = [decode_stored(value) for _, value in pairs]
-        return zip(*columns_of(rows, self._places, self._added), strict=True)
+        return columns_of(rows, self._places, self._added)
 
 
 class ColumnScan:
@@ -132,6 +136,10 @@ class ColumnScan:
 
     def fetch(self) -> Iterable[Row]:
         """Return the next few hundred rows. The result may be empty before the end; check `done`."""
+        return zip(*self.fetch_columns(), strict=True)
+
+    def fetch_columns(self) -> list[list[Any]]:
+        """Return the same as `fetch`, as one list for each column."""
         if self._rest is not None:
             return self._read_rest(self._rest)
         store, snapshot, at = self._store, self.snapshot, self._at
@@ -141,7 +149,7 @@ class ColumnScan:
             if columns is not None:
                 self.fetched_bytes = page.row_bytes
                 self._go_to(page.high)
-                return zip(*columns, strict=True)
+                return columns
             if self.has_room():
                 return self._complete(page)
         elif page is None and store.first_live_keys.newest <= snapshot and not store.layers and self.has_room():
@@ -181,7 +189,7 @@ class ColumnScan:
             self.resume = pairs[-1][0] + AFTER_VERSIONS
         return [decode_stored(value) for _, value in pairs]
 
-    def _read_rest(self, rest: Scan, end: bytes | None = None) -> Iterable[Row]:
+    def _read_rest(self, rest: Scan, end: bytes | None = None) -> list[list[Any]]:
         """Return the next rows of an uncached key range. `end` is its upper bound, given on the first call."""
         if end is not None:
             self._rest, self._at = rest, end
@@ -189,9 +197,9 @@ class ColumnScan:
         if rest.done:
             self._rest = None
             self._go_to(self._at)
-        return zip(*columns_of(rows, self._places, self._added), strict=True)
+        return columns_of(rows, self._places, self._added)
 
-    def _fill(self, low: bytes, end: bytes) -> Iterable[Row]:
+    def _fill(self, low: bytes, end: bytes) -> list[list[Any]]:
         """Read one page of rows from an uncached key range at the newest state, and cache it."""
         store = self._store
         newest = store.first_live_keys.newest
@@ -200,7 +208,7 @@ class ColumnScan:
         rows = self._decode(pairs)
         if not scan.done and not pairs:  # a long run of tombstones
             self._rest, self._at = scan, end
-            return ()
+            return columns_of([], self._places, self._added)
         widths = {len(row) for row in rows} or {0}
         columns = columns_of(rows, self._places, self._added)
         high = end if scan.done else pairs[-1][0] + AFTER_VERSIONS
@@ -212,9 +220,9 @@ class ColumnScan:
             store.cache.column_bytes += page.bytes
             self._pages.put(page)
         self._go_to(page.high)
-        return zip(*columns, strict=True)
+        return columns
 
-    def _complete(self, page: Page) -> Iterable[Row]:
+    def _complete(self, page: Page) -> list[list[Any]]:
         """Reread the rows of a cached page and add the missing columns to it."""
         cache = self._store.cache
         scan = self._store.dedicated_scan(page.low, page.high, self.snapshot)
@@ -231,7 +239,7 @@ class ColumnScan:
             self._go_to(page.high)
         else:  # a long run of tombstones
             self._rest, self._at = scan, page.high
-        return zip(*columns, strict=True)
+        return columns
 
     def _packed(self, columns: list[list[Any]], page: Page) -> dict[int, bytes] | None:
         """Pack the columns that the page lacks and that all its rows store; return None if they are too large."""

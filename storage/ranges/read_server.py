@@ -355,7 +355,7 @@ class ReadServer:
         deadline = self._monotonic() + SLICE_SECONDS
         size = rows = 0
         while True:
-            if columns := [*zip(*scan.fetch(), strict=True)]:
+            if any(columns := scan.fetch_columns()):
                 reply.pages.append((pack(columns), scan.fetched_bytes))
                 size += len(reply.pages[-1][0])
                 rows += len(columns[0])
@@ -399,7 +399,7 @@ class ReadServer:
         is_reducing = bool(pushdown.cut or pushdown.roles) and not request.only_filters
         size = matched = rejected = examined_bytes = 0
         while True:
-            if columns := [*zip(*scan.fetch(), strict=True)]:
+            if any(columns := scan.fetch_columns()):
                 passed = matches(test, columns)
                 rejected += len(columns[0]) - len(passed[0])
                 matched += len(passed[0])

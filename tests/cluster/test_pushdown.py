@@ -223,8 +223,8 @@ UNCHANGED = [
     "SELECT id, CASE WHEN g = 9 THEN (SELECT g FROM odd WHERE id = o.id + 1 / (g - g)) END FROM odd o",
     "SELECT id, (SELECT late FROM odd WHERE id = o.id + 1), (SELECT pin FROM secret WHERE id = o.g) FROM odd o",
     "SELECT id FROM odd o WHERE g = 1 AND (SELECT late FROM odd WHERE id = o.id + 1) < 5 AND part > 1",
-    "SELECT id FROM (SELECT id, 1 / (id - 9) AS x FROM odd ORDER BY id) o WHERE (SELECT 1 FROM odd WHERE id = x) IS NULL"
-    " LIMIT 3",
+    "SELECT id FROM (SELECT id, 1 / (id - 9) AS x FROM odd ORDER BY id) o "
+    "WHERE (SELECT 1 FROM odd WHERE id = x) IS NULL LIMIT 3",
 ]
 
 
