@@ -11,6 +11,9 @@ from __future__ import annotations
 
 from journal.errors import BorealError
 
+ROW_ERRORS = ("0A", "2", "3", "42", "54", "P0")
+"""The SQLSTATE classes of errors that a row's values can cause, unlike conflicts, interruptions and failures."""
+
 
 class SqlError(BorealError):
     """An error reported to the client.

@@ -25,7 +25,7 @@ from time import perf_counter
 from types import CodeType
 from typing import Any, Literal, NamedTuple
 
-from frontend.errors import SqlError
+from frontend.errors import ROW_ERRORS, SqlError
 from frontend.evaluation.large_values import check_value_size
 
 FunctionKind = Literal["plain", "rows", "value"]
@@ -43,9 +43,6 @@ KEPT_SOURCE_MAX = 16 << 10
 """Length in characters of the longest source that is cached. Its code object takes 0.25 MB, shared with the plans that
 use it.
 """
-
-_ROW_ERRORS = ("0A", "2", "3", "42", "54", "P0")
-"""The SQLSTATE classes of errors that a row's values can cause, unlike conflicts, interruptions and failures."""
 
 
 class Binding(NamedTuple):
@@ -283,7 +280,7 @@ class Function:
             self.yield_point()
 
     def defer_errors(self, condition: str = "out") -> None:
-        """Wrap the body so that it yields the rows computed before one of `_ROW_ERRORS`, and only then raises.
+        """Wrap the body so that it yields the rows computed before one of `ROW_ERRORS`, and only then raises.
 
         A LIMIT or FETCH may never request the failing row. The statement then goes on, so whatever is shared between
         its functions must not take the failed work for complete (`CteRows`).
@@ -291,7 +288,7 @@ class Function:
         if self.kind == "rows":
             self.wrap_in_try(
                 f"except {self.module.bind(SqlError, 'SqlError')} as error:",
-                f"    if {condition} and error.sqlstate.startswith({_ROW_ERRORS}):",
+                f"    if {condition} and error.sqlstate.startswith({ROW_ERRORS}):",
                 "        yield out",
                 "    raise",
             )
