@@ -362,12 +362,17 @@ class RangeSettings(msgspec.Struct, frozen=True):
         storage_timeout_seconds: How long a read at a stateless gateway waits for the storage nodes before its statement
             fails with 57P03.
         replica_lost_seconds: How long a storage node may be unreachable before its replicas are rebuilt on others.
+        range_load_max: Load, in point reads per second or the equivalent, above which a range is split or gets more
+            replicas, and a storage node that is busier than the others gives ranges away.
+        range_cooldown_seconds: How long the load of ranges must be low before they are merged or lose extra replicas.
     """
 
     range_bytes_max: Annotated[int, Meta(ge=1 << 10)] = 1 << 30
     range_replicas: Annotated[int, Meta(ge=1, le=16)] = 2
     storage_timeout_seconds: Annotated[float, Meta(ge=0.1, le=3600)] = 10.0
     replica_lost_seconds: Annotated[float, Meta(ge=1, le=1_000_000)] = 60.0
+    range_load_max: Annotated[float, Meta(ge=1)] = 500.0
+    range_cooldown_seconds: Annotated[float, Meta(ge=1)] = 300.0
 
 
 class LimitSettings(msgspec.Struct, frozen=True):

@@ -162,10 +162,20 @@ async def link_files(view: StorageView, path: Path, is_ready: Callable[[], bool]
         await view.flush_async()
         while not is_ready():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(STEP_SECONDS)
+    except NodeFatal:
+        raise
+    except Exception as error:  # rocksdict raises plain Exception if the view is closed during the flush
+        raise failure(view.path, error) from error
+    link_now(view, path)
+
+
+def link_now(view: StorageView, path: Path) -> None:
+    """Do what `link_files` does for a storage view that has just been flushed. Raises NodeFatal."""
+    try:
         Checkpoint(view.written_database()).create_checkpoint(str(path))
     except NodeFatal:
         raise
-    except Exception as error:  # rocksdict raises plain Exception, also if the view is closed during the flush
+    except Exception as error:  # rocksdict raises plain Exception
         raise failure(view.path, error) from error
 
 

@@ -38,12 +38,12 @@ def contents(
     for stored, value in heapq.merge(present, version_archive.versions(database, bounds.low)):
         if stored >= bounds.high:
             return
-        committed = _as_committed(view, stored)
+        committed = as_committed(view, stored)
         if committed[-8:] >= suffix:
             yield committed, value
 
 
-def _as_committed(view: StorageView, stored: bytes) -> bytes:
+def as_committed(view: StorageView, stored: bytes) -> bytes:
     """Return a stored key with its true commit timestamp if it was directly loaded (`storage.mvcc.staged_writes`).
 
     Other keys are returned unchanged.
@@ -133,7 +133,7 @@ def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, byt
     key = stored[:-8]
     for found, value in view.written_database().items(from_key=key + inverted(snapshot)):
         if found[:-8] == key and value:
-            return _as_committed(view, found), value
+            return as_committed(view, found), value
         return None
     return None
 

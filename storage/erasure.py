@@ -71,7 +71,7 @@ async def erase_view(
     replaced = {path.name for path in view.path.glob("*.sst")}
     while not view.is_closed and (replaced := _still_open(view, replaced)):
         yield "scans of the replaced files to end (an open cursor keeps them)"
-    if await _flush(view):
+    if await flush_if_open(view):
         batch = WriteBatch(raw_mode=True)
         batch.put(ERASED_KEY, before_us.to_bytes(8))
         write_batch(view.written_database(), batch)
@@ -110,7 +110,7 @@ def _undecided(view: StorageView) -> set[int]:
     return view.layers.uncommitted() | view.derivations.keys()
 
 
-async def _flush(view: StorageView) -> bool:
+async def flush_if_open(view: StorageView) -> bool:
     """Flush the view without blocking, and return whether it is still open."""
     try:
         await view.flush_applied()
@@ -122,7 +122,7 @@ async def _flush(view: StorageView) -> bool:
 
 async def _rewrite_files(view: StorageView) -> str:
     """Flush the view and replace all its files. Return what is lacking for that, or ""."""
-    if not await _flush(view):
+    if not await flush_if_open(view):
         return ""
     if shutil.disk_usage(view.path).free < min(view.files.rocksdb_property("rocksdb.live-sst-files-size"), ROOM_BYTES):
         return "free disk space to rewrite the tables' files: as much as they take, or 1 GiB"

@@ -162,7 +162,8 @@ class _ClusterCheck:
         self.report.problems += [f"range {name} on {node}: not checked: {why}" for node, why in failures.items()]
         if not found.replicas:
             self.report.problems.append(f"range {name}: not checked: it has no serving replica")
-        return Bounds(key, found.high), copies
+        # The range may have been merged since the first copy was made.
+        return Bounds(key, min([found.high, *(view.bounds.high for view in copies.values())])), copies
 
     def _replay_of(self, bounds: Bounds) -> StorageView | None:
         """Return the storage view in which the first of these keys are replayed, or None if nothing can be replayed."""

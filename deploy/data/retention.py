@@ -35,7 +35,7 @@ from journal.runtime.replica import Replica
 from storage.base_snapshot import advance, open_base, rebuild
 from storage.encoding.bounds import ALL_KEYS
 from storage.erasure import erase_view, erased_us
-from storage.ranges.range_map import DURABLE_EVENTS_MIN, RangeMap
+from storage.ranges.range_map import DURABLE_EVENTS_MIN, MapFollower, RangeMap
 from storage.store import NEWEST
 from storage.view import StorageView
 
@@ -134,12 +134,11 @@ def choose(
     return chosen, ""
 
 
-def storage_holds(view: StorageView) -> list[RetentionHold]:
-    """Return what the storage nodes need of the journal, according to a member's storage view."""
-    ranges = RangeMap.read(view.store, view.snapshot)
-    for each in ranges.ranges:
-        if not each.is_served:  # a copy that is being built may be abandoned, and the next may have to start earlier
-            return [RetentionHold(f"the range {each.name}, which no storage node serves (see sys.ranges)", position=0)]
+def storage_holds(view: StorageView, ranges: RangeMap) -> list[RetentionHold]:
+    """Return what the storage nodes need of the journal, according to a member's storage view and its map."""
+    # A copy that is being built may be abandoned, and the next may have to start earlier.
+    if (each := ranges.first_unserved()) is not None:
+        return [RetentionHold(f"the range {each.name}, which no storage node serves (see sys.ranges)", position=0)]
     if ranges.ranges:
         who = f"the storage nodes, of which one has only position {ranges.durable_position} on disk (see sys.ranges)"
         return [RetentionHold(who, position=ranges.durable_position)]
@@ -178,6 +177,7 @@ class Retention:
         self._log = replica.events
         self._keeper = replica.keeper
         self._view = view
+        self._map = None if view is None else MapFollower(view)
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
         self._held_by = ""
@@ -274,7 +274,7 @@ class Retention:
             point = cut.point
             if self._keeper.removable_through < point.commit_ts < self.now_us() - self._keeper.kept_us:
                 await replica.commit_nothing()
-            if self._view is not None and any(hold.position for hold in storage_holds(self._view)):
+            if any(hold.position for hold in self._storage_holds()):
                 for _ in range(point.position + DURABLE_EVENTS_MIN - replica.frontier.position):
                     await replica.commit_nothing()  # or the storage nodes' progress is not recorded
             if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
@@ -389,11 +389,13 @@ class Retention:
         log = self._log
         return choose(self._limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
 
+    def _storage_holds(self) -> list[RetentionHold]:
+        return [] if self._view is None or self._map is None else storage_holds(self._view, self._map.current())
+
     def _holds(self) -> list[RetentionHold]:
         log = self._log
         needs = [RetentionHold(RECENT, commit_ts=self._keeper.removable_through)]
-        if self._view is not None:
-            needs += storage_holds(self._view)
+        needs += self._storage_holds()
         lsn = self._slots_lsn()
         if lsn is not None:
             needs.append(RetentionHold("a replication slot", lsn=lsn))

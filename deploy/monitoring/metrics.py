@@ -20,7 +20,6 @@ from __future__ import annotations
 import math
 import resource
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -234,7 +233,7 @@ def _storage_nodes(value: Callable[[NodeOverview], float | None]) -> Callable[[N
     """Build a metric callback that returns one value per storage node, as seen from a member."""
 
     def values(node: Node) -> Labelled:
-        nodes = node.journal.placer.overview().nodes if node.journal.placer is not None else ()
+        nodes = node.journal.placer.nodes_overview() if node.journal.placer is not None else ()
         found = {each.name: value(each) for each in nodes if each.replicas or not each.is_draining}
         return {name: number for name, number in found.items() if number is not None}
 
@@ -242,8 +241,8 @@ def _storage_nodes(value: Callable[[NodeOverview], float | None]) -> Callable[[N
 
 
 def _ranges(node: Node) -> Labelled:
-    ranges = node.journal.placer.overview().ranges if node.journal.placer is not None else ()
-    return Counter(str(sum(one.state in ("serving", "leaving") for one in each.replicas)) for each in ranges)
+    placer = node.journal.placer
+    return {} if placer is None else {str(serving): count for serving, count in placer.serving_counts().items()}
 
 
 def _members(value: Callable[[MemberStatus], float | None]) -> Callable[[Node], Labelled]:

@@ -227,7 +227,7 @@ def _storage_tables(storage: Overview) -> list[RenderableType]:
     def size(size_bytes: int | None) -> str:
         return "unknown" if size_bytes is None else decimal(size_bytes)
 
-    nodes = table("name", "region", "address", "state", "replicas", "size", "disk free", title="storage nodes")
+    nodes = table("name", "region", "address", "state", "replicas", "size", "disk free", "load", title="storage nodes")
     for node in storage.nodes:
         state = "unreachable" if not node.is_reachable else "draining" if node.is_draining else "up"
         nodes.add_row(
@@ -238,6 +238,7 @@ def _storage_tables(storage: Overview) -> list[RenderableType]:
             str(node.replicas),
             size(node.size_bytes),
             size(node.disk_free_bytes),
+            "unknown" if node.load is None else f"{node.load:,.0f}/s",
         )
     shown = sorted(storage.ranges, key=lambda each: all(one.state == "serving" for one in each.replicas))[:RANGES_SHOWN]
     more = f", {len(shown)} of {len(storage.ranges)} (sys.ranges has all)" if len(shown) < len(storage.ranges) else ""

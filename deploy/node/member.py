@@ -118,7 +118,8 @@ class Member(JournalPart):
 
     def _serve_other_nodes(self, view: StorageView) -> None:
         """Accept the channels of gateways and storage nodes on the peer port."""
-        from journal.remote.port import MemberPort  # a single node needs none of these
+        from frontend.services.node_leases import gateway_formats  # a single node needs none of these
+        from journal.remote.port import MemberPort
         from storage.ranges.placement import PlacementLimits
         from storage.ranges.placer import Placer
         from storage.ranges.system_view import serve_system_keys
@@ -129,11 +130,19 @@ class Member(JournalPart):
         self.gateway_services = GatewayServices(replica, endpoint)
         serve_system_keys(endpoint, view)
         endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(replica.report(has_majority=self.has_joined)))
-        limits = PlacementLimits(
-            config.ranges.range_bytes_max, config.ranges.range_replicas, config.ranges.replica_lost_seconds
-        )
+        limits = PlacementLimits(*(getattr(config.ranges, name) for name in PlacementLimits._fields))
+
+        def oldest_format() -> int:
+            return min([*replica.transport.member_formats().values(), *gateway_formats(view).values()])
+
         self.placer = Placer(
-            endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
+            endpoint,
+            view,
+            replica.propose,
+            replica.transaction_ids.next,
+            lambda: replica.is_leader,
+            limits,
+            oldest_format,
         )
         self.reads = ReplicaReads(replica.reads, context.environment.clock, config.consensus, READ_SECONDS_MAX)
         MemberPort(replica, endpoint).confirm = self.reads.confirm
@@ -259,7 +268,7 @@ class Member(JournalPart):
 
     async def fetch_ranges(self) -> Overview:
         """Return the key ranges and the state of the storage nodes. A witness knows of none."""
-        return self.placer.overview() if self.placer is not None else Overview()
+        return await self.placer.fetch_overview() if self.placer is not None else Overview()
 
     def describe(self, status: NodeStatus) -> None:
         """Fill in the leadership, the retained events and the other members."""

@@ -60,7 +60,9 @@ class StoragePart(Client):
         if name not in storage.range_map.nodes:
             return "its registration in the range map"
         served = (
-            each for each in storage.range_map.ranges if (name, "serving") in ((r.node, r.state) for r in each.replicas)
+            each
+            for each in storage.range_map.ranges_of(name)
+            if (name, "serving") in ((r.node, r.state) for r in each.replicas)
         )
         views = (storage.replica_for(each.low) for each in served)
         count = sum(view is None or view.frontier.position < position for view in views)

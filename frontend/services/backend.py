@@ -15,7 +15,7 @@ from frontend.transaction.proposer import Proposer
 from journal.event import Proposal, Verdict
 from journal.log.timelines import Timelines
 from journal.proposals.large_transaction import Chunk, LargeTransaction
-from storage.ranges.range_map import RangeMap
+from storage.ranges.range_map import read_nodes
 from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
@@ -135,5 +135,5 @@ class Backend:
     def node_formats(self) -> dict[str, int]:
         """Return the record format that each node reads, by name (`frontend.sql.ddl.format_gate`)."""
         view = self.view
-        storage = {name: each.record_format for name, each in RangeMap.read(view.store, view.snapshot).nodes.items()}
+        storage = {each.name: each.record_format for each in read_nodes(view.store, view.snapshot)}
         return {**gateway_formats(view), **storage, **self.member_formats()}

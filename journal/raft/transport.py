@@ -75,10 +75,11 @@ _ACKNOWLEDGEMENT = "next_node_idx"
 _RAFT_FRAME = b"\x00"
 _SIDE_FRAME = b"\x01"
 
-RECORD_FORMAT = 4
+RECORD_FORMAT = 5
 """The newest format of the records in events that this release can read.
 
-Formats 2 and 4 add catalog records (`frontend.sql.ddl.format_gate`), and format 3 adds `WriteKind.DERIVE`.
+Formats 2 and 4 add catalog records (`frontend.sql.ddl.format_gate`), and format 3 adds `WriteKind.DERIVE`. Format 5
+allows ranges to be merged (`storage.ranges.placement`).
 """
 
 Message = dict[str, Any]

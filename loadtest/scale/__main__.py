@@ -3,6 +3,7 @@
     python -m loadtest.scale storage      more data than one storage node's file system holds; then a new node (1 min)
     python -m loadtest.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
     python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
+    python -m loadtest.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
 
 Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
 """
@@ -12,7 +13,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, storage, throughput
+from loadtest.scale import bulk, skew, storage, throughput
 
 
 def main() -> None:
@@ -34,6 +35,11 @@ def main() -> None:
     command = commands.add_parser("copy", help="the cost of a bulk load, by process")
     command.add_argument("--rows", type=int, default=1_000_000)
     command.set_defaults(run=lambda given: bulk.run(given.rows))
+    command = commands.add_parser("skew", help="the ranges follow a skewed load")
+    command.add_argument("--nodes", type=int, default=6, help="storage nodes")
+    command.add_argument("--rate", type=int, default=600, help="statements per second, at most")
+    command.add_argument("--load-max", type=int, default=30, help="range_load_max, in proportion to that rate")
+    command.set_defaults(run=lambda given: skew.run(given.nodes, given.rate, given.load_max))
     given = parser.parse_args()
     sys.exit(0 if given.run(given) else 1)
 

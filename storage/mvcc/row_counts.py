@@ -140,6 +140,12 @@ class RowCounts:
         self._counts[storage] = RowCount(rows, before.changes * rows // max(before.rows, 1))
         self._changed.add(storage)
 
+    def extend(self, storage: int, more: RowCount) -> None:
+        """Add the counts that another storage view has for other keys of a storage id."""
+        before = self[storage]
+        self._counts[storage] = RowCount(before.rows + more.rows, before.changes + more.changes)
+        self._changed.add(storage)
+
     def forget(self, storage: int) -> None:
         """Discard the counters of a storage id that has been garbage-collected."""
         database = self._dropped.pop(storage, None)

@@ -28,6 +28,18 @@ from storage.view import PARTIAL_FORMAT, Frontier, StorageView
 _CATALOG = Bounds(CATALOG_PREFIX, keys.successor(CATALOG_PREFIX))
 
 
+def owners(edges: list[bytes], views: Sequence[StorageView]) -> list[tuple[StorageView, ...]]:
+    """Return the views, in their order, that have the keys below each of the sorted edges, and above the last.
+
+    The edges must include the bounds of all views.
+    """
+    found: list[tuple[StorageView, ...]] = [()] * (len(edges) + 1)
+    for view in views:
+        for place in range(bisect_right(edges, view.bounds.low), bisect_right(edges, view.bounds.high)):
+            found[place] += (view,)
+    return found
+
+
 class Dealer:
     """Applies events and staged writes to several partial storage views, as if they were one (`EarlyView`).
 
@@ -54,18 +66,16 @@ class Dealer:
     def _index(self, views: tuple[StorageView, ...]) -> None:
         self.views = views
         self._edges = sorted({*_CATALOG, *(edge for view in views for edge in view.bounds)})
-        self._owners = [()] + [
-            tuple(view for view in views if view.bounds.low <= low < view.bounds.high or low == _CATALOG.low)
-            for low in self._edges
-        ]
+        self._owners = owners(self._edges, views)
+        self._owners[bisect_right(self._edges, _CATALOG.low)] = views
 
     def _deal(self, writes: list[Write]) -> dict[StorageView, list[Write]]:
-        edges, owners = self._edges, self._owners
+        edges, views = self._edges, self._owners
         dealt: defaultdict[StorageView, list[Write]] = defaultdict(list)
         if are_steps(writes):
             return dict.fromkeys(self.views, writes)
         for write in writes:
-            for view in owners[bisect_right(edges, write[0])]:
+            for view in views[bisect_right(edges, write[0])]:
                 dealt[view].append(write)
         return dealt
 
@@ -80,6 +90,7 @@ class Dealer:
             if not event.more:
                 last = event
         for view, share in shares.items():
+            self._note(view, share)
             try:
                 view.apply(share, is_selected=True)
             except NodeFatal as error:
@@ -88,6 +99,9 @@ class Dealer:
             frontier = Frontier(last.position, last.commit_ts, PARTIAL_FORMAT)
             for view in self.views:
                 view.skip_to(frontier)
+
+    def _note(self, view: StorageView, share: list[Event]) -> None:
+        """Do nothing. A subclass can watch what each view gets."""
 
     def _each(self, views: Sequence[StorageView], action: Callable[[StorageView], object]) -> None:
         for view in views:

@@ -16,6 +16,7 @@ from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from typing import cast
 
@@ -30,7 +31,7 @@ from storage.mvcc.garbage import GarbageCollector
 from storage.mvcc.logical_sizes import Sizes, VersionBytes
 from storage.mvcc.row_counts import RowCount, RowCounts, RowWrites, tally_of_summary
 from storage.mvcc.table_sizes import TableSizes
-from storage.ranges.range_map import FIRST_KEY, RangeMap, changes_map
+from storage.ranges.range_map import FIRST_KEY, RangeMap
 from storage.ranges.read_requests import HOLD, TableTotal, ViewStatus
 from storage.ranges.remote_store import RemoteStore
 from storage.ranges.router import SLOW_SECONDS, Link, Router
@@ -48,10 +49,15 @@ RECOUNT_POLLS = 10
 WRITE_DELAYS_SECONDS = (0.0, 0.0, 0.0, 0.01, 0.03, 0.1, 0.3, 1.0)
 """The delay of each commit, by the number of polls whose frontier no replica of some range has reached."""
 
+RANGES_PER_STEP = 250
+STEP_PAUSE_SECONDS = 0.01
+"""A poll reviews a large map in steps of about a millisecond, with this pause between them."""
+
 ROW_BYTES_DEFAULT = 100
 _UNCOUNTED_EVENTS_MAX = 64
 
 logger = logging.getLogger(__name__)
+_low = attrgetter("low")
 
 
 class GatewayView:
@@ -128,8 +134,10 @@ class GatewayView:
         self.view.apply(events)
 
     def _follow_map(self, events: Sequence[Event]) -> None:
-        if changes_map(events):
-            self.router.use(RangeMap.read(self._store, self.view.snapshot))
+        if (
+            changed := self.router.range_map.after(events, self._store, self.view.snapshot)
+        ) is not self.router.range_map:
+            self.router.use(changed)
 
     async def _recount(self, counted: asyncio.Future[None]) -> None:
         while True:
@@ -149,7 +157,7 @@ class GatewayView:
     async def _poll(self, oldest_snapshot: Callable[[], int]) -> None:
         router = self.router
         while True:
-            self._review_statuses()
+            await self._review_statuses()
             self._frontiers.append(self.view.snapshot)
             oldest = oldest_snapshot()
             for link in router.links.values():
@@ -165,20 +173,22 @@ class GatewayView:
     def _take(self, link: Link, asked_at: float, statuses: list[ViewStatus] | None) -> None:
         self._unanswered.discard(link)
         if statuses is not None:
-            self._statuses[link] = sorted(statuses, key=lambda each: each.low)
+            self._statuses[link] = sorted(statuses, key=_low)
             seconds = min(self.router.loop.time() - asked_at, SLOW_SECONDS)
             link.round_trip_seconds += (seconds - link.round_trip_seconds) / 4
 
-    def _review_statuses(self) -> None:
+    async def _review_statuses(self) -> None:
         """Derive the horizon and the writers' delay from the last answers of the nodes that are connected."""
         statuses = self._statuses = {link: views for link, views in self._statuses.items() if link.channel is not None}
         horizon = lag_polls = 0
         rooms = []
-        for key_range in self.router.range_map.ranges:
+        for number, key_range in enumerate(self.router.range_map.ranges, 1):
+            if number % RANGES_PER_STEP == 0:
+                await asyncio.sleep(STEP_PAUSE_SECONDS)
             found = []
             for link in self.router.replicas(key_range):
                 views = statuses.get(link, [])
-                place = bisect_right(views, key_range.low, key=lambda each: each.low) - 1
+                place = bisect_right(views, key_range.low, key=_low) - 1
                 if place >= 0 and key_range.low < views[place].high:
                     found.append(views[place])
                     if len(self._frontiers) > 1 and views[place].snapshot < self._frontiers[-2]:

@@ -9,27 +9,32 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
 from journal.callbacks import result_of
 from journal.configuration import Peer
-from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
+from journal.event import Event, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS
-from storage.ranges.placement import Copies, PlacementLimits, next_map
+from storage.mvcc.logical_sizes import finish
+from storage.ranges.load import WRITES_PER_READ, LoadHistory
+from storage.ranges.placement import MERGE_FORMAT, Copies, PlacementLimits, next_map
 from storage.ranges.range_map import (
     DURABLE_EVENTS_MIN,
     DURABLE_KEY,
     NODE_PREFIX,
     RANGE_PREFIX,
     KeyRange,
+    MapFollower,
     RangeMap,
     StorageNodeRecord,
+    range_name,
 )
 from storage.ranges.read_requests import OVERVIEW, REPORT
 from storage.ranges.reports import (
@@ -41,7 +46,7 @@ from storage.ranges.reports import (
 )
 
 if TYPE_CHECKING:
-    from journal.remote.channel import Channel, Endpoint
+    from journal.remote.channel import Channel, Endpoint, Reply
     from storage.catalog.databases import Catalogs
     from storage.view import StorageView
 
@@ -51,18 +56,26 @@ BUSY_POLL_SECONDS = 0.1
 REPORT_SECONDS_MAX = 1.0
 SILENT_SECONDS = 5.0
 """A node that has not reported for this long is shown as unreachable."""
+SLICE_SECONDS = 0.001
+"""Work on a large map pauses for this long whenever it has run for this long."""
+PAUSE_FACTOR = 5
+PAUSE_SECONDS_MAX = 2.0
+"""The interval after a step is at least `PAUSE_FACTOR` times as long as the step, up to this limit."""
+
+Result = TypeVar("Result")
 
 logger = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Placer:
-    """Splits, moves and repairs ranges.
+    """Splits, merges, moves and repairs ranges.
 
     Args:
         view: This member's storage view, which has the range map.
         propose: Submits a transaction, and passes its verdict to the callback.
         leads: Checks whether this member is the leader.
+        oldest_format: Returns the oldest `RECORD_FORMAT` among the members and the gateways.
     """
 
     def __init__(
@@ -73,6 +86,7 @@ class Placer:
         next_transaction_id: Callable[[], int],
         leads: Callable[[], bool],
         limits: PlacementLimits,
+        oldest_format: Callable[[], int],
     ) -> None:
         self._endpoint = endpoint
         self._view = view
@@ -80,6 +94,11 @@ class Placer:
         self._next_transaction_id = next_transaction_id
         self._leads = leads
         self._limits = limits
+        self._oldest_format = oldest_format
+        self._map = MapFollower(view).current
+        self._history = LoadHistory()
+        self._waiting_replies: list[Reply] = []
+        self._answering: asyncio.Task[None] | None = None
         self._monotonic = endpoint.environment.clock.monotonic
         self._channels: dict[StorageNodeRecord, Channel] = {}
         self._asking: dict[str, asyncio.Task[None]] = {}
@@ -87,8 +106,7 @@ class Placer:
         self._fresh: dict[str, StorageReport] = {}
         self._silent_seconds: dict[str, float] = {}
         self._absent_seconds: dict[str, float] = {}  # silent, or without a feed
-        self._leading_seconds = 0.0
-        endpoint.serve(OVERVIEW, lambda channel, _, reply: reply(self.overview()))
+        endpoint.serve(OVERVIEW, self._on_overview)
 
     async def run(self) -> None:
         """Collect reports and change the map until canceled."""
@@ -102,14 +120,18 @@ class Placer:
                 elapsed, last_at = min(self._monotonic() - last_at, SILENT_SECONDS), self._monotonic()
                 self._silent_seconds = {name: self._silent_seconds.get(name, 0) + elapsed for name in current.nodes}
                 self._absent_seconds = {name: self._absent_seconds.get(name, 0) + elapsed for name in current.nodes}
-                self._leading_seconds = self._leading_seconds + elapsed if self._leads() else 0
+                if self._leads():
+                    self._history.seconds += elapsed
+                else:
+                    self._history = LoadHistory()
                 await self._collect(current)
                 # A node that has not seen the last change may be about to delete a copy that it has reported.
                 reports = {name: each for name, each in self._fresh.items() if each.map_position >= changed_position}
                 self._fresh = {}
-                is_busy = self._leads() and await self._step(current, snapshot, reports)
-                await asyncio.sleep(BUSY_POLL_SECONDS if is_busy else POLL_SECONDS)
+                await asyncio.sleep(await self._step(current, snapshot, reports) if self._leads() else POLL_SECONDS)
         finally:
+            if self._answering is not None:
+                self._answering.cancel()
             for task in self._asking.values():
                 task.cancel()
 
@@ -144,7 +166,7 @@ class Placer:
             return ""
         nodes = [node for node in current.nodes.values() if node.name != name]
         ranges = [
-            KeyRange(each.low, each.high, tuple([one for one in each.replicas if one.node != name]))
+            msgspec.structs.replace(each, replicas=tuple([one for one in each.replicas if one.node != name]))
             for each in current.ranges
         ]
         writes = _difference(current, RangeMap(ranges, nodes)) if nodes else _removal(current)
@@ -152,12 +174,33 @@ class Placer:
         return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
 
     def overview(self) -> Overview:
-        """Return the range map together with what the storage nodes last reported."""
-        current = self._map()
+        """Return the range map together with what the storage nodes last reported. It takes about 5 µs a replica."""
+        return finish(self._overview())
+
+    async def fetch_overview(self) -> Overview:
+        """Return `overview` without stalling the event loop."""
+        return await self._paced(self._overview())
+
+    def _on_overview(self, channel: Channel, body: int, reply: Reply) -> None:
+        self._waiting_replies.append(reply)
+        if self._answering is None or self._answering.done():
+            if self._answering is not None:
+                self._answering.result()
+            self._answering = asyncio.ensure_future(self._answer())
+
+    async def _answer(self) -> None:
+        while replies := self._waiting_replies:
+            self._waiting_replies, overview = [], await self.fetch_overview()
+            for reply in replies:
+                reply(overview)
+
+    def _overview(self) -> Generator[None, None, Overview]:
+        current, nodes = self._map(), self.nodes_overview()
         reports = {name: each for name, each in self._reports.items() if self._is_reachable(name)}
-        copies, newest = Copies(reports), max((each.map_position for each in reports.values()), default=0)
+        copies, newest = Copies(), max((each.map_position for each in reports.values()), default=0)
+        yield from copies.add(reports)
         names = _relation_names(self._view.catalogs) if current.ranges else {}
-        ranges, held = [], {name: list[int]() for name in current.nodes}
+        ranges = []
         for each in current.ranges:
             replicas = []
             for replica in each.replicas:
@@ -165,29 +208,62 @@ class Placer:
                 state: str = "leaving" if replica.is_leaving else replica.state
                 behind = None if copy is None else max(newest - copy.position, 0)
                 state = state if replica.node in reports else "unreachable"
-                replicas.append(ReplicaOverview(replica.node, state, behind))
-                held.setdefault(replica.node, []).append(exact.size_bytes if exact else 0)
+                rates = (None, None) if exact is None else (exact.reads_per_second, exact.writes_per_second)
+                replicas.append(ReplicaOverview(replica.node, state, behind, *rates))
             ranges.append(
                 RangeOverview(each.name, names.get(each.low[:6].ljust(6, b"\0"), ""), copies.size_bytes(each), replicas)
             )
-        nodes = [
-            NodeOverview(
-                name=name,
-                region=node.region,
-                address=f"{node.host}:{node.port}",
-                is_reachable=name in reports,
-                is_draining=node.is_draining,
-                replicas=len(held[name]),
-                size_bytes=sum(held[name]) if name in reports else None,
-                disk_free_bytes=reports[name].disk_free_bytes if name in reports else None,
-                disk_total_bytes=reports[name].disk_total_bytes if name in reports else None,
-            )
-            for name, node in current.nodes.items()
-        ]
+            yield
         return Overview(ranges, nodes, current.durable_position, self._limits.range_replicas)
 
-    def _map(self) -> RangeMap:
-        return RangeMap.read(self._view.store, self._view.snapshot)
+    def nodes_overview(self) -> list[NodeOverview]:
+        """Return the storage nodes of `overview`, without the cost of describing each range."""
+        current, nodes = self._map(), []
+        for name, node in current.nodes.items():
+            report = self._reports.get(name) if self._is_reachable(name) else None
+            held = {each.low: each.high for each in current.ranges_of(name)}
+            size_bytes, load = 0, 0.0
+            for each in report.replicas if report else ():
+                size_bytes += each.size_bytes if held.get(each.low) == each.high else 0
+                load += each.reads_per_second + each.writes_per_second / WRITES_PER_READ
+            nodes.append(
+                NodeOverview(
+                    name=name,
+                    region=node.region,
+                    address=f"{node.host}:{node.port}",
+                    is_reachable=report is not None,
+                    is_draining=node.is_draining,
+                    replicas=len(held),
+                    size_bytes=size_bytes if report else None,
+                    disk_free_bytes=report.disk_free_bytes if report else None,
+                    disk_total_bytes=report.disk_total_bytes if report else None,
+                    load=load if report else None,
+                )
+            )
+        return nodes
+
+    def serving_counts(self) -> Counter[int]:
+        """Count the ranges by their number of replicas that `overview` shows as serving or leaving."""
+        current, counts = self._map(), Counter[int]()
+        reachable = {name for name in current.nodes if self._is_reachable(name)}
+        for replicas, count in current.placements().items():
+            counts[sum(one.node in reachable and (one.is_leaving or one.state == "serving") for one in replicas)] += (
+                count
+            )
+        return counts
+
+    async def _paced(self, work: Generator[None, None, Result]) -> Result:
+        """Run a generator to its end and return its result, with a pause after each `SLICE_SECONDS`."""
+        deadline = self._monotonic() + SLICE_SECONDS
+        try:
+            while True:
+                next(work)
+                if self._monotonic() > deadline:
+                    await asyncio.sleep(SLICE_SECONDS)
+                    deadline = self._monotonic() + SLICE_SECONDS
+        except StopIteration as end:
+            result: Result = end.value
+            return result
 
     def _is_reachable(self, name: str) -> bool:
         return self._silent_seconds.get(name, SILENT_SECONDS) < SILENT_SECONDS
@@ -217,13 +293,15 @@ class Placer:
             if report.has_feed:
                 self._fresh[node.name], self._absent_seconds[node.name] = report, 0
 
-    async def _step(self, current: RangeMap, snapshot: int, reports: dict[str, StorageReport]) -> bool:
-        """Commit the map that follows `current`, which was read at this snapshot. Return whether more is to be done."""
+    async def _step(self, current: RangeMap, snapshot: int, reports: dict[str, StorageReport]) -> float:
+        """Commit the map that follows `current`, which was read at this snapshot. Return the seconds to pause."""
         lost_seconds = self._limits.replica_lost_seconds
         lost = [name for name, seconds in self._absent_seconds.items() if seconds > lost_seconds]
-        if lost and self._leading_seconds < min(SILENT_SECONDS, lost_seconds):
-            return False  # this member may have been the one that was cut off, or the journal may have had no quorum
-        wanted = next_map(current, reports, lost, self._limits)
+        if lost and self._history.seconds < min(SILENT_SECONDS, lost_seconds):
+            return POLL_SECONDS  # this member may have been the one that was cut off, or there may have been no quorum
+        began, may_merge = self._monotonic(), len(current.ranges) > 1 and self._oldest_format() >= MERGE_FORMAT
+        wanted = await self._paced(next_map(current, reports, lost, self._limits, self._history, may_merge=may_merge))
+        pause_seconds = min(PAUSE_FACTOR * (self._monotonic() - began), PAUSE_SECONDS_MAX)
         writes = _difference(current, wanted)
         for name, node in wanted.nodes.items():  # a node that was downgraded does not see the field in its record
             if name in reports and reports[name].record_format < node.record_format:
@@ -231,8 +309,10 @@ class Placer:
         if wanted.durable_position >= current.durable_position + DURABLE_EVENTS_MIN:
             writes.append((DURABLE_KEY, wanted.durable_position.to_bytes(8), int(WriteKind.UPDATE)))
         if writes and (await self._commit(writes, snapshot, (DURABLE_KEY,))).outcome is Outcome.COMMITTED:
-            _log_changes(current, wanted)
-        return bool(writes) or any(replica.state == "building" for each in wanted.ranges for replica in each.replicas)
+            for low, each in wanted.changes_since(current).items():
+                logger.info("range %s: %s", range_name(low), _described(each))
+        is_busy = bool(writes) or any(one.state == "building" for each in current.placements() for one in each)
+        return max(BUSY_POLL_SECONDS if is_busy else POLL_SECONDS, pause_seconds)
 
     async def _commit(self, writes: list[Write], snapshot: int, locked: tuple[bytes, ...]) -> Verdict:
         written = {key for key, _, _ in writes}
@@ -258,28 +338,19 @@ def _changed(node: StorageNodeRecord, **fields: object) -> Write:
 
 
 def _difference(current: RangeMap, wanted: RangeMap) -> list[Write]:
-    """Return the writes that change the ranges and nodes. Ranges are never merged, so none is deleted."""
-    before = set(current.ranges)
-    writes = [
-        (RANGE_PREFIX + one.low, _encode(one), int(WriteKind.UPDATE)) for one in wanted.ranges if one not in before
-    ]
-    gone = [name for name in current.nodes if name not in wanted.nodes]
-    return writes + [(NODE_PREFIX + name.encode(), b"", int(WriteKind.DELETE)) for name in gone]
+    """Return the writes that change the ranges and remove nodes."""
+    rows = {RANGE_PREFIX + low: _encode(each) if each else b"" for low, each in wanted.changes_since(current).items()}
+    rows |= {NODE_PREFIX + name.encode(): b"" for name in current.nodes if name not in wanted.nodes}
+    return [(key, value, int(WriteKind.UPDATE if value else WriteKind.DELETE)) for key, value in rows.items()]
 
 
 def _removal(current: RangeMap) -> list[Write]:
     """Return the writes that delete the whole map."""
-    removed = [DURABLE_KEY, *(RANGE_PREFIX + each.low for each in current.ranges)]
-    return _difference(current, RangeMap()) + [(key, b"", int(WriteKind.DELETE)) for key in removed]
+    return [*_difference(current, RangeMap()), (DURABLE_KEY, b"", int(WriteKind.DELETE))]
 
 
-def _log_changes(current: RangeMap, wanted: RangeMap) -> None:
-    before = set(current.ranges)
-    for each in wanted.ranges:
-        if each not in before:
-            logger.info("range %s: %s", each.name, _described(each))
-
-
-def _described(key_range: KeyRange) -> str:
+def _described(key_range: KeyRange | None) -> str:
+    if key_range is None:
+        return "merged with the preceding range"
     states = (f"{each.node} {'leaving' if each.is_leaving else each.state}" for each in key_range.replicas)
-    return ", ".join(states) or "no replicas"
+    return (", ".join(states) or "no replicas") + ("; to be merged with the next range" if key_range.joins_next else "")

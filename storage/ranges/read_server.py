@@ -98,6 +98,9 @@ class Replicas(Protocol):
     def hold_snapshot(self, owner: Any, snapshot: int | None) -> None:
         """Keep the versions that `snapshot` reads from being archived or collected. None ends the owner's hold."""
 
+    def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
+        """Count a request that has read this many rows, beginning at `key`, toward the load of a storage view."""
+
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         """Replace a storage view that a read has found to be damaged."""
 
@@ -257,6 +260,7 @@ class ReadServer:
         view = self._admit(self._replicas.replica_for(wanted[0]), snapshot)
         if isinstance(view, str):
             return view
+        self._replicas.note_read(view, wanted[len(wanted) // 2], len(wanted))
         if len(wanted) == 1:
             return [view.store.get(wanted[0], snapshot)]
         values: list[bytes | None] = []
@@ -306,6 +310,9 @@ class ReadServer:
         else:
             scan = scan or store.scan_columns(low, high, snapshot, projection.places, unpack(projection.added))
             reply = self._read_pages(cast("ColumnScan | RowScan", scan), request)
+        self._replicas.note_read(
+            view, high if request.is_reverse else low, reply.rows_read or len(reply.pages) * PAGE_ROWS
+        )
         if 0 < request.bytes_max < reply.bytes_read:
             return ScanReply(request.high if request.is_reverse else request.low)
         if scan.done:

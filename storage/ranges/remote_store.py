@@ -378,6 +378,8 @@ class RemoteStore(SystemStore):
                 end = reply.high
                 for prefix, size in reply.sizes.items():
                     sizes[prefix] = sizes.get(prefix, 0) + size
+            elif reply.high > end:
+                raise waiting.ReadFailed("the ranges changed while their sizes were measured", hint="Try again.")
         return sizes
 
     def _divide(self, low: bytes, high: bytes) -> list[tuple[bytes, bytes]]:
@@ -387,8 +389,8 @@ class RemoteStore(SystemStore):
     def _ask_ranges(self, kind: Kind[Any, Any], spans: Iterable[tuple[TotalsRequest, bytes]]) -> list[Totals]:
         """Ask for the totals of all views between each request's key and the given end, and return them in key order.
 
-        While a range is being split, one reply may cover others, and then precedes them. Replies overlap in no other
-        way, because ranges are never merged.
+        While ranges are being split or merged, one reply may cover others, and then precedes them. Replies from before
+        a merge and after the next split can overlap partly. They cannot be added up, and are marked as inexact.
         """
         waiting.require_waiting()
         self._turn += 1
@@ -402,7 +404,13 @@ class RemoteStore(SystemStore):
                 body = TotalsRequest(body.snapshot, reply.high, body.storages)
                 asked.append((self.router.send(Request(kind, body, body.key, self._turn)), body, end))
         replies.sort(key=lambda each: each.high, reverse=True)
-        return sorted(replies, key=lambda each: each.low)
+        replies.sort(key=lambda each: each.low)
+        ends: list[bytes] = []  # of the replies that cover this one
+        for reply in replies:
+            ends = [end for end in ends if end > reply.low]
+            reply.is_exact &= all(reply.high <= end for end in ends)
+            ends.append(reply.high)
+        return replies
 
 
 def _scan_bytes(request: Request) -> int:

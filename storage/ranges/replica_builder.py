@@ -3,6 +3,7 @@
 | case                 | the files come from                                               |
 | -------------------- | ----------------------------------------------------------------- |
 | split                | hard links to a view of this node                                 |
+| merge                | hard links to the views of this node that it covers (`joining`)   |
 | move, repair         | another storage node, or else a full member (`transfer`)          |
 | no node has a copy   | nowhere: an empty view will do if the journal begins at position 1 |
 
@@ -14,8 +15,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+import shutil
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from rocksdict import ReadOptions
@@ -24,9 +26,13 @@ from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
 from journal.remote.client import JournalClient
 from storage import steps
-from storage.encoding.bounds import Bounds
+from storage.base_snapshot import link_now
+from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.encoding.versions import SENTINEL, damage
+from storage.erasure import flush_if_open
+from storage.ranges.joining import join_views
 from storage.ranges.range_map import RangeMap
+from storage.ranges.range_sizes import size_bytes
 from storage.ranges.transfer import LenderBusy, RangeUnavailable, background_turn, fetch_range, require_room
 from storage.view import StorageView
 
@@ -103,30 +109,83 @@ async def trim_copy(client: JournalClient, path: Path, bounds: Bounds, derived_u
     """
     table_start = bounds.whole_tables().low
     wanted = bounds if path.exists() or not derived_us else Bounds(table_start, bounds.high)
-    view = StorageView(path, bounds=wanted, cache_bytes=CACHE_BYTES, defers_moves=True)
-
-    async def run(work: Iterable[object]) -> None:
-        for _ in work:
-            await background_turn(client.lifetime)
-            while view.is_behind:  # noqa: ASYNC110 - RocksDB has no completion callback
-                await asyncio.sleep(BEHIND_PAUSE_SECONDS)
-
-    try:
+    with _opened(path, wanted) as view:
         if view.snapshot < derived_us:
-            await run(view.trim(max(view.bounds.low, table_start), bounds.high))
+            await _run(client, view, view.trim(max(view.bounds.low, table_start), bounds.high))
             async for events in client.events(view.frontier.position):
                 require_room(path)
-                await run(map(view.apply, [events]))
+                await _run(client, view, map(view.apply, [events]))
                 if view.snapshot >= derived_us:
                     break
-        await run(view.trim(*bounds))
-        await run(_read_all(view) if verifies else ())
+        await _run(client, view, view.trim(*bounds))
+        await _run(client, view, _read_all(view) if verifies else ())
         await view.flush_async()
+
+
+async def join_copies(client: JournalClient, sources: Sequence[tuple[StorageView, Bounds]], path: Path) -> None:
+    """Make `path` a closed view of consecutive keys that several views of the live feed have, as background work.
+
+    The largest view's files are linked, and the keys of the others are copied. Their links are kept in directories that
+    have the suffix of `path`, until the call ends.
+
+    Args:
+        sources: Each view with the keys to take from it, in key order.
+
+    Raises:
+        NodeFatal: A view is damaged (CorruptData), has been closed, or cannot be written.
+        OSError: The disk is too full.
+    """
+    views = [view for view, _ in sources]
+    _require_open(views)
+    sizes = [size_bytes(view) for view in views]
+    largest = sizes.index(max(sizes))
+    require_room(path.parent, 2 * (sum(sizes) - sizes[largest]))
+    paths = [path if place == largest else path.with_stem(f"{path.stem}-{place}") for place in range(len(views))]
+    try:
+        for view in views:  # so that the flushes which block have little to write
+            await flush_if_open(view)
+        while len({view.frontier.position for view in views}) > 1:  # a new copy may be ahead of the feed
+            await asyncio.sleep(BEHIND_PAUSE_SECONDS)
+            _require_open(views)
+        _require_open(views)
+        for view, linked in zip(views, paths, strict=True):
+            view.flush()
+            link_now(view, linked)
+        for (_, bounds), linked in zip(sources, paths, strict=True):
+            await trim_copy(client, linked, bounds, 0, verifies=False)
+        for linked in (*paths[largest + 1 :], *reversed(paths[:largest])):
+            with _opened(path, NO_KEYS) as view, _opened(linked, NO_KEYS) as other:
+                await _run(client, view, join_views(view, other))
+                await view.flush_async()
+    finally:
+        for linked in paths:
+            if linked != path:
+                shutil.rmtree(linked, ignore_errors=True)
+
+
+def _require_open(views: Sequence[StorageView]) -> None:
+    if any(view.is_closed for view in views):
+        raise NodeFatal("a view to be joined has been closed")
+
+
+@contextmanager
+def _opened(path: Path, bounds: Bounds) -> Iterator[StorageView]:
+    view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES, defers_moves=True)
+    try:
+        yield view
     except BaseException:
         with suppress(NodeFatal):  # the caller deletes the view, and the first error says why
             view.close()
         raise
     view.close()
+
+
+async def _run(client: JournalClient, view: StorageView, work: Iterable[object]) -> None:
+    """Do the steps of some work that writes to a view, at the pace of background work and of RocksDB."""
+    for _ in work:
+        await background_turn(client.lifetime)
+        while view.is_behind:  # noqa: ASYNC110 - RocksDB has no completion callback
+            await asyncio.sleep(BEHIND_PAUSE_SECONDS)
 
 
 def _read_all(view: StorageView) -> Iterator[None]:

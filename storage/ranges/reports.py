@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 
-class ReplicaReport(msgspec.Struct, array_like=True, frozen=True):
+class ReplicaReport(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A range of which the node has a complete copy, with exactly these bounds.
 
     Attributes:
@@ -15,6 +15,7 @@ class ReplicaReport(msgspec.Struct, array_like=True, frozen=True):
         size_bytes: The approximate size of the range's keys and values, including old versions.
         middle_key: A key that divides the range into halves of similar size. It is empty until the range is larger than
             `range_bytes_max`, and if the range cannot be divided.
+        reads_per_second, writes_per_second, load_key: The rates and `dividing_key` of `storage.ranges.load.LoadMeter`.
     """
 
     low: bytes
@@ -24,6 +25,9 @@ class ReplicaReport(msgspec.Struct, array_like=True, frozen=True):
     is_current: bool
     size_bytes: int
     middle_key: bytes = b""
+    reads_per_second: float = 0.0
+    writes_per_second: float = 0.0
+    load_key: bytes | None = None
 
 
 class StorageReport(msgspec.Struct, array_like=True, frozen=True):
@@ -44,17 +48,20 @@ class StorageReport(msgspec.Struct, array_like=True, frozen=True):
     record_format: int = 0
 
 
-class ReplicaOverview(msgspec.Struct):
+class ReplicaOverview(msgspec.Struct, gc=False):
     """A replica, for operators.
 
     Attributes:
         state: `building`, `serving`, `leaving` (serving until its replacement does) or `unreachable`.
         events_behind: How far it is behind the storage node that is furthest ahead. None if it has no copy yet.
+        reads_per_second, writes_per_second: As in `ReplicaReport`. None if it has no copy with the range's bounds.
     """
 
     node: str
     state: str
     events_behind: int | None
+    reads_per_second: float | None = None
+    writes_per_second: float | None = None
 
 
 class RangeOverview(msgspec.Struct):
@@ -73,7 +80,7 @@ class RangeOverview(msgspec.Struct):
 
 
 class NodeOverview(msgspec.Struct, kw_only=True):
-    """A storage node, for operators. Its sizes are None if it is unreachable."""
+    """A storage node, for operators. Its sizes and its load (in reads per second) are None if it is unreachable."""
 
     name: str
     region: str
@@ -84,6 +91,7 @@ class NodeOverview(msgspec.Struct, kw_only=True):
     size_bytes: int | None
     disk_free_bytes: int | None
     disk_total_bytes: int | None
+    load: float | None = None
 
 
 class Overview(msgspec.Struct):

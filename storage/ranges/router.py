@@ -23,7 +23,7 @@ from typing import Any
 from journal.configuration import Peer
 from journal.remote.channel import Channel, Endpoint, Kind
 from storage import waiting
-from storage.ranges.range_map import KeyRange, RangeMap, StorageNodeRecord
+from storage.ranges.range_map import KeyRange, RangeMap, RangeReplica, StorageNodeRecord
 from storage.ranges.read_requests import BEHIND, BUSY, GET, PIECE, TOO_OLD
 
 TICK_SECONDS = 0.025
@@ -129,7 +129,13 @@ class Router:
     @property
     def unreadable_count(self) -> int:
         """Count the ranges that have no serving replica to which a channel is open."""
-        return sum(not any(link.channel for link in self.replicas(each)) for each in self.range_map.ranges)
+        connected = {
+            RangeReplica(name, "serving", leaves)
+            for name, link in self.links.items()
+            if link.channel
+            for leaves in (False, True)
+        }
+        return sum(count for replicas, count in self.range_map.placements().items() if connected.isdisjoint(replicas))
 
     def close(self) -> None:
         """Close the connections, and fail the open requests and any later ones."""

@@ -2,10 +2,11 @@
 
     the map names this node ──build──▶ on disk ──history check──▶ readable ──catch up──▶ current (in the live feed)
     found on disk at start ───────────────┘                                                  │
-    deleted ◀── replaced by its halves, or other nodes have confirmed that they serve it ◀───┘
+    deleted ◀── replaced by other views, or other nodes have confirmed that they serve it ◀──┘
 
 A view's bounds never change. A split builds two new views from hard links (`storage.ranges.replica_builder`) while the
-old one keeps serving, so splits, moves and repairs are one procedure, and none has a state to recover after a crash.
+old one keeps serving, and a merge builds one from two. Splits, merges, moves and repairs are therefore one procedure,
+and none has a state to recover after a crash.
 
 A view that is damaged, or whose next events no member has, is replaced like a missing one, and the node's other ranges
 do not notice. It stays on disk until its replacement is current.
@@ -25,6 +26,7 @@ import shutil
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Sequence
 from contextlib import closing, suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -43,10 +45,19 @@ from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.maintenance import COLLECT_SECONDS, maintain
 from storage.mvcc.derived_indexes import derived_until
 from storage.ranges import range_sizes
-from storage.ranges.dealer import Dealer
-from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, KeyRange, RangeMap, StorageNodeRecord, changes_map
+from storage.ranges.dealer import Dealer, owners
+from storage.ranges.load import LoadMeter
+from storage.ranges.range_map import (
+    END_KEY,
+    FIRST_KEY,
+    NODE_PREFIX,
+    KeyRange,
+    RangeMap,
+    RangeReplica,
+    StorageNodeRecord,
+)
 from storage.ranges.read_requests import REPORT, SERVED
-from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, trim_copy
+from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, join_copies, obtain_files, trim_copy
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
@@ -98,6 +109,7 @@ class _Replica:
         self.is_current = False
         self.is_outdated = False  # no member has its next events
         self.dealer: Dealer | None = None
+        self.load = LoadMeter()
         self.unwanted_ticks = 0
         self.middle_key = b""
         self.middle_size_bytes = 0  # the size at which the last search for the middle key began
@@ -117,7 +129,7 @@ class StorageNode:
 
     Attributes:
         range_map: The map as of the system view's frontier.
-        views: The views that may be read, up to their own frontiers. They overlap during a split.
+        views: The views that may be read, up to their own frontiers. They overlap during a split or a merge.
         on_progress: Callbacks that run when a frontier has advanced or `views` has changed. They must not raise.
         on_closing: Callbacks that receive a view just before it is closed. They must release its scans.
     """
@@ -143,7 +155,7 @@ class StorageNode:
         self._damaged = self._files.find(".damaged")
         self._block_cache = new_block_cache(limits.cache_bytes // 2)
         self._lender = RangeLender(endpoint, self._lifetime, self._files.folder / "lent.links", self._covering)
-        self._live = _LiveDealer(self._on_error, self._progressed)
+        self._live = _LiveDealer(self._on_error, self._progressed, self._note_writes)
         self._replicas: dict[StorageView, _Replica] = {}
         self._builds: dict[Bounds, asyncio.Task[None]] = {}
         self._inquiry: asyncio.Task[None] | None = None
@@ -152,6 +164,7 @@ class StorageNode:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._holds: dict[Hashable, int] = {}
         self._horizon = 0
+        self._ticked_at = client.environment.clock.monotonic()
         self._changed = asyncio.Event()
         self._edges: list[bytes] = []
         self._routes: list[StorageView | None] = [None]  # for the keys below each edge, and above the last
@@ -209,6 +222,14 @@ class StorageNode:
         else:
             self._holds[owner] = snapshot
 
+    def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
+        """Count a request that has read this many rows, beginning at `key`, toward the load of a view."""
+        self._replicas[view].load.note_read(key, rows)
+
+    def _note_writes(self, view: StorageView, events: list[Event]) -> None:
+        if (replica := self._replicas.get(view)) is not None:
+            replica.load.note_writes(events)
+
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         """Close a view in which a read has found damage, and replace it."""
         self._on_error(view, error)
@@ -225,7 +246,7 @@ class StorageNode:
             if replica.is_outdated:
                 continue
             try:
-                size = range_sizes.size_bytes(view)
+                size, load_key = range_sizes.size_bytes(view), replica.load.dividing_key(view)
             except NodeFatal as error:
                 self._on_error(view, error)
                 continue
@@ -236,7 +257,8 @@ class StorageNode:
                 replica.middle_search = self._spawn_for(replica, self._find_middle(replica))
             position, middle = view.frontier.position, replica.middle_key if is_large else b""
             durable = replica.durable_position if replica.is_checked else 0
-            reports.append(ReplicaReport(*view.bounds, position, durable, replica.is_current, size, middle))
+            load = replica.load.reads_per_second, replica.load.writes_per_second, load_key
+            reports.append(ReplicaReport(*view.bounds, position, durable, replica.is_current, size, middle, *load))
         total, _, free = shutil.disk_usage(self._files.folder)
         position, has_feed = self._system_view.frontier.position, self._client.has_quorum
         return StorageReport(position, total, free, tuple(reports), has_feed, RECORD_FORMAT)
@@ -264,6 +286,19 @@ class StorageNode:
             (view for view in self.views if view.bounds.covers(bounds) and self._replicas[view].is_current), None
         )
 
+    def _pieces(self, bounds: Bounds) -> list[tuple[StorageView, Bounds]]:
+        """Return current views that together have these keys, each with its part, in key order, or [] if some lack."""
+        current = [view for view in self.views if self._replicas[view].is_current and view.bounds.overlaps(bounds)]
+        pieces, low = [], bounds.low
+        while low < bounds.high:
+            having = [view for view in current if view.bounds.low <= low < view.bounds.high]
+            if not having:
+                return []
+            view = max(having, key=lambda each: each.bounds.high)
+            pieces.append((view, Bounds(low, min(view.bounds.high, bounds.high))))
+            low = view.bounds.high
+        return pieces
+
     def _update_routes(self) -> None:
         readable = [each for each in self._replicas.values() if each.is_checked and not each.is_outdated]
         # Current views come first, and then a view before any that contains it.
@@ -271,10 +306,7 @@ class StorageNode:
         readable.sort(key=lambda each: (each.is_current, each.view.bounds.low), reverse=True)
         self.views = views = tuple(each.view for each in readable)
         self._edges = sorted({edge for view in views for edge in view.bounds})
-        self._routes = [
-            next((view for view in views if view.bounds.low <= low < view.bounds.high), None)
-            for low in (b"", *self._edges)
-        ]
+        self._routes = [having[0] if having else None for having in owners(self._edges, views)]
         self._changed.set()
         self._lifetime.soon(self._progressed)
 
@@ -479,8 +511,9 @@ class StorageNode:
     # ── following the map ──────────────────────────────────────────────────────────────────────────────────────────
 
     def _on_system_events(self, events: Sequence[Event]) -> None:
-        if changes_map(events):
-            self.range_map = RangeMap.read(self._system_view.store, self._system_view.snapshot)
+        before = self.range_map
+        self.range_map = before.after(events, self._system_view.store, self._system_view.snapshot)
+        if self.range_map is not before:
             self._changed.set()
 
     async def _register(self) -> None:
@@ -514,10 +547,12 @@ class StorageNode:
             return None, []
 
     def _wanted(self) -> list[Bounds]:
-        return [
-            Bounds(each.low, each.high)
-            for each in self.range_map.ranges
-            if any(replica.node == self._record.name for replica in each.replicas)
+        """Return the bounds of this node's ranges, and those that pairs of them will have when they are merged."""
+        ranges, own = self.range_map.ranges_of(self._record.name), RangeReplica(self._record.name, "serving")
+        return [Bounds(each.low, each.high) for each in ranges] + [
+            Bounds(first.low, second.high)
+            for first, second in pairwise(ranges)
+            if first.joins_next and first.high == second.low and own in first.replicas and own in second.replicas
         ]
 
     async def _reconcile(self) -> None:
@@ -525,7 +560,7 @@ class StorageNode:
         self._lifetime.later(TICK_SECONDS, self._tick)
         while True:
             self._changed.clear()
-            wanted = self._wanted()
+            wanted = dict.fromkeys(self._wanted())
             for bounds, build in [*self._builds.items()]:
                 if build.done() or bounds not in wanted:
                     self._builds.pop(bounds).cancel()
@@ -609,8 +644,10 @@ class StorageNode:
             if (source := self._covering(bounds)) is not None and source.bounds == bounds:
                 return
             path = self._files.unused(".new")
+            # Joining may fail on a damaged piece, so every other attempt after that asks the other nodes.
+            pieces = self._pieces(bounds) if source is None and skipped % 2 == 0 else []
             try:
-                origin = await self._build_files(bounds, source, path, skipped)
+                origin = await self._build_files(bounds, source, pieces, path, skipped)
                 path = self._files.rename(path, "")
                 replica = self._add(self._open(path), is_expendable=source is None)
             except (RangeUnavailable, NodeFatal, OSError) as error:
@@ -633,7 +670,14 @@ class StorageNode:
             await asyncio.sleep(pause_seconds)
             pause_seconds = min(2 * pause_seconds, RETRY_SECONDS_MAX)
 
-    async def _build_files(self, bounds: Bounds, source: StorageView | None, path: Path, skipped: int) -> str:
+    async def _build_files(
+        self,
+        bounds: Bounds,
+        source: StorageView | None,
+        pieces: list[tuple[StorageView, Bounds]],
+        path: Path,
+        skipped: int,
+    ) -> str:
         """Make `path` a closed view with exactly these bounds, and return where it came from."""
         client, derived_us = self._client, derived_until(self._system_view.store, self._system_view.snapshot)
         if source is not None:
@@ -641,6 +685,10 @@ class StorageNode:
                 await link_files(source, path)
                 await trim_copy(client, path, bounds, derived_us, verifies=False)
                 return f"range {source.bounds}"
+        if pieces:
+            async with self._splits:
+                await join_copies(client, pieces, path)
+                return f"ranges {' and '.join(str(view.bounds) for view, _ in pieces)}"
         async with self._copies:
             origin = await obtain_files(client, self.range_map, bounds, path, skipped)
             await trim_copy(client, path, bounds, derived_us, verifies=True)
@@ -652,7 +700,10 @@ class StorageNode:
         if not self._tasks:
             return
         self._lifetime.later(TICK_SECONDS, self._tick)
+        now = self._client.environment.clock.monotonic()
+        elapsed_seconds, self._ticked_at = now - self._ticked_at, now
         for view, replica in self._replicas.items():
+            replica.load.advance(elapsed_seconds)
             view.store.release()  # the iterator of an idle view would keep obsolete files and memtables
             if replica.unwanted_ticks:
                 replica.unwanted_ticks += 1
@@ -703,11 +754,20 @@ class StorageNode:
 
 
 class _LiveDealer(Dealer):
-    """The dealer of the live feed, which announces each advance of the frontier."""
+    """The dealer of the live feed, which announces each view's share of the events and each advance of the frontier."""
 
-    def __init__(self, on_error: Callable[[StorageView, NodeFatal], None], on_progress: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        on_error: Callable[[StorageView, NodeFatal], None],
+        on_progress: Callable[[], None],
+        on_share: Callable[[StorageView, list[Event]], None],
+    ) -> None:
         super().__init__(on_error)
         self._on_progress = on_progress
+        self._on_share = on_share
+
+    def _note(self, view: StorageView, share: list[Event]) -> None:
+        self._on_share(view, share)
 
     def apply(self, events: Sequence[Event]) -> None:
         super().apply(events)
@@ -719,7 +779,7 @@ class _LiveDealer(Dealer):
 
 
 def _may_become_source(replica: _Replica, bounds: Bounds) -> bool:
-    return replica.view.bounds.covers(bounds) and not (replica.is_current or replica.is_outdated)
+    return replica.view.bounds.overlaps(bounds) and not (replica.is_current or replica.is_outdated)
 
 
 def _largest(sizes: dict[StorageView, int], share_bytes: int) -> list[StorageView]:

@@ -59,6 +59,8 @@ WRONG_VALUES = {
     "without_tables": "yes",
     "range_bytes_max": 1,
     "range_replicas": 0,
+    "range_load_max": 0,
+    "range_cooldown_seconds": 0,
     "replica_lost_seconds": 0,
     "storage_timeout_seconds": 0,
     "pg_host": 7,

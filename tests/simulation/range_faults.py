@@ -1,6 +1,6 @@
 """The faults of a cluster with storage nodes: the general ones, the operator's, and those aimed at a range's changes.
 
-A split or a copy takes tens of milliseconds, so a fault at a random time seldom meets one. Whenever a storage node
+A split, a merge or a copy takes tens of milliseconds, so a fault at a random time seldom meets one. Whenever a storage node
 starts to build a replica, and whenever the map changes, a fault may therefore follow within that time. It strikes the
 builder, another holder of the range, the leader or a gateway.
 """
@@ -21,7 +21,7 @@ from tests.simulation.nemesis import FAULTS, Faults, Nemesis
 from tests.simulation.scale_out import JournalClientNode, ScaleOut
 
 AIMED_SHARE = 0.08
-"""The share of the builds and of the changes of the map that a fault follows."""
+"""The share of the builds and of the changes of the map that a fault follows. For merges it is three times this."""
 
 AIMED = ("crash", "crash", "pause", "isolate")
 LEFT_OUT = ("replace", "grow", "ambush", "return_of_the_leader")
@@ -29,7 +29,7 @@ LEFT_OUT = ("replace", "grow", "ambush", "return_of_the_leader")
 
 
 class RangeFaults:
-    """Injects faults into a cluster with storage nodes, and counts its splits and moves. See `Nemesis`."""
+    """Injects faults into a cluster with storage nodes, and counts the changes of its ranges. See `Nemesis`."""
 
     def __init__(self, scale_out: ScaleOut, pause_seconds: float, faults: tuple[str, ...]) -> None:
         self._scale_out = scale_out
@@ -48,12 +48,12 @@ class RangeFaults:
         scale_out.on_map = self._on_map
 
     async def strike(self, seconds: float) -> None:
-        """Inject faults for `seconds` of virtual time, and add a storage node meanwhile."""
+        """Inject faults for `seconds` of virtual time, add a storage node meanwhile, and perhaps raise limits."""
         build = StorageNode._build
 
         async def watched_build(storage: StorageNode, bounds: Bounds) -> None:
-            kind, is_building = "copy" if storage._covering(bounds) is None else "split", [True]
-            builder = storage._record.name
+            kind = "split" if storage._covering(bounds) else "merge" if storage._pieces(bounds) else "copy"
+            builder, is_building = storage._record.name, [True]
             self._cluster.trace(builder, f"starts a {kind} of {bounds}")
             holders = [one.node for each in storage.range_map.overlapping(*bounds) for one in each.replicas]
             self._aim(kind, [builder, builder, *holders], lambda: bool(is_building))
@@ -64,19 +64,36 @@ class RangeFaults:
             self._cluster.trace(builder, f"has {bounds}")
 
         self._cluster.loop.call_later(self._chance.random() * seconds * 0.7, self._add_storage_node)
+        if self._chance.random() < 0.6:
+            raised_seconds = self._chance.random() * seconds * 0.6
+            self._cluster.loop.call_later(raised_seconds, self._toggle_limits)
+            self._cluster.loop.call_later(raised_seconds + 2 + self._chance.random() * 3, self._toggle_limits)
         with patch.object(StorageNode, "_build", watched_build):
             await self._nemesis.strike(seconds)
 
     def _on_map(self, before: RangeMap, after: RangeMap) -> None:
         cluster = self._cluster
-        cluster.counts["splits"] += len(after.ranges) - len(before.ranges)
+        old, new = ({each.low for each in one.ranges} for one in (before, after))
+        cluster.counts["splits"] += len(new - old)
+        cluster.counts["merges"] += len(old - new)
         for each in after.ranges:
             if each not in before.ranges:
                 cluster.trace("-", f"map: {Bounds(each.low, each.high)} {_described(each)}")
                 holders = [one.node for one in each.replicas]
-                cluster.counts["moves"] += sum(one.node not in holders for one in before.find(each.low).replicas)
+                former = before.find(each.low)
+                cluster.counts["moves"] += sum(one.node not in holders for one in former.replicas)
+                cluster.counts["extra replicas added"] += len(each.extra_regions) > len(former.extra_regions)
+                cluster.counts["extra replicas removed"] += len(each.extra_regions) < len(former.extra_regions)
+                cluster.counts["merges canceled"] += former.joins_next > each.joins_next and former.high == each.high
+                cluster.counts["splits by load"] += each.low not in old and each.low in self._load_keys()
                 if any(one.is_leaving for one in each.replicas):
                     self._aim("move", holders, lambda low=each.low: self._is_moving(low))  # type: ignore[misc]
+
+    def _load_keys(self) -> set[bytes]:
+        """Return the keys at which the members have been advised to split ranges that are not too large."""
+        placers = [member.placer for member in self._scale_out.members.values() if member.placer is not None]
+        copies = [copy for each in placers for report in each._reports.values() for copy in report.replicas]
+        return {copy.load_key for copy in copies if copy.load_key and not copy.middle_key}
 
     def _is_moving(self, low: bytes) -> bool:
         return any(one.is_leaving for one in self._scale_out.range_map.find(low).replicas)
@@ -93,12 +110,16 @@ class RangeFaults:
             if is_under_way() and self._nemesis.inject(chance.choice(AIMED), target):
                 cluster.count(f"fault during a {kind}")
 
-        if chance.random() < AIMED_SHARE:
+        if chance.random() < AIMED_SHARE * (3 if kind == "merge" else 1):
             cluster.loop.call_later(
                 chance.random() * chance.choice((0.03, 0.15)), strike, context=cluster.context.copy()
             )
 
     # ---- faults -----------------------------------------------------------------------------------------------------
+
+    def _toggle_limits(self) -> None:
+        is_raised = self._scale_out.has_raised_limits = not self._scale_out.has_raised_limits
+        self._cluster.trace("-", f"the limits of ranges are {'raised' if is_raised else 'lowered again'}")
 
     def _add_storage_node(self) -> None:
         node = self._scale_out.storage_nodes[-1]
@@ -171,4 +192,7 @@ class RangeFaults:
 
 
 def _described(key_range: KeyRange) -> str:
-    return ", ".join(f"{one.node} {one.state}{' leaving' * one.is_leaving}" for one in key_range.replicas)
+    return (
+        ", ".join(f"{one.node} {one.state}{' leaving' * one.is_leaving}" for one in key_range.replicas)
+        + "; joins the next" * key_range.joins_next
+    )

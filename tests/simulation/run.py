@@ -12,7 +12,7 @@ import asyncio
 import gc
 import logging
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -70,6 +70,7 @@ class Plan:
         value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
         region: The region of all nodes, which then share their row locks. If empty, each node keeps its own.
         scale_out: Whether the members have no tables, and clients send SQL to stateless gateways.
+        scenario: With `scale_out`, what to do instead of injecting faults. It gets a client of its own.
     """
 
     seconds: float = 4.0
@@ -83,6 +84,7 @@ class Plan:
     value_bytes: int = 0
     region: str = ""
     scale_out: bool = False
+    scenario: Callable[[ScaleOut, SqlClient], Awaitable[None]] | None = None
 
 
 SQL = Plan(seconds=2.0, nodes_count=3, clients=1, pause_seconds=0.03, fault_pause_seconds=0.4, sql=True)
@@ -334,7 +336,10 @@ class _Run:
         await clients[0].create_schema(LIST_SCHEMA)
         working = [client.start() for client in clients]
         faults = RangeFaults(scale_out, plan.fault_pause_seconds, plan.faults)
-        await faults.strike(plan.seconds)
+        if plan.scenario is None:
+            await faults.strike(plan.seconds)
+        else:
+            await plan.scenario(scale_out, SqlClient(cluster, len(clients) + 1, history, self._ledger, 0, bool))
         healed_at = self._loop.time()
         await cluster.wait_for(
             lambda: history.last_commit_began > healed_at, REPAIR_SECONDS, "no transaction committed after the faults"

@@ -4,7 +4,8 @@
                      └── proposals, feed ──▶ n1 n2 n3: journal, system view, placer, retention ◀── feed ──┘
 
 The nodes are the parts of `deploy.node` themselves, without TLS, authentication, HTTP and forked workers. Limits and
-intervals are so small that a few virtual seconds have splits, moves, garbage collection and journal truncation.
+intervals are so small that a few virtual seconds have splits, merges, moves, extra replicas, garbage collection and
+journal truncation.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from journal.log.event_segments import RetentionPoint
 from journal.remote.client import EventsUnavailable
 from storage.comparison import apply_all, differing_versions, miscounts
 from storage.encoding.bounds import Bounds
+from storage.ranges import placement, placer
 from storage.ranges.range_map import RangeMap
 from storage.ranges.storage_node import StorageNode
 from storage.view import StorageView
@@ -60,12 +62,16 @@ LIMITS: dict[str, tuple[float, ...]] = {
     "storage.maintenance.ARCHIVE_AFTER_US": (100_000,),
     "storage.maintenance.COLLECT_SECONDS": (0.5,),
     "storage.mvcc.staged_writes.ROWS_PER_STEP": (8,),
+    "storage.ranges.joining.RECORDS_PER_STEP": (5, 500),
+    "storage.ranges.load.SAMPLES_MIN": (4,),
+    "storage.ranges.load.WINDOW_SECONDS": (0.25,),
     "storage.ranges.placer.POLL_SECONDS": (0.3,),
     "storage.ranges.read_server.PIECE_BYTES": (1 << 10, 2 << 20),
     "storage.ranges.read_server.REPLY_BYTES": (300, 512 << 10),
     "storage.ranges.storage_node.COLLECT_SECONDS": (0.5,),
     "storage.ranges.storage_node.FLUSH_SECONDS": (0.5, 1.5, 5.0),
     "storage.ranges.storage_node.RETRY_SECONDS_MAX": (2.0,),
+    "storage.ranges.storage_node.TICK_SECONDS": (0.25,),
     "storage.ranges.storage_node.UNWANTED_SECONDS": (0.5, 2.0),
     "storage.ranges.system_view.PIECE_VERSIONS": (10, 1000),
 }
@@ -200,6 +206,7 @@ class ScaleOut:
         members: The journal part of each member that is running and is no witness, by name.
         range_map: The newest range map that any member has had.
         on_map: Called with the former map and the new one.
+        has_raised_limits: Whether the placer allows much larger and busier ranges, so that it merges those in use.
     """
 
     def __init__(self, cluster: Cluster, directory: Path) -> None:
@@ -218,6 +225,8 @@ class ScaleOut:
         self._settings: dict[str, Any] = {
             "range_bytes_max": chance.choice((5, 8, 12)) << 10,
             "range_replicas": 1 if has_two_regions or chance.random() < 0.15 else 2,
+            "range_load_max": chance.choice((8, 20, 100, 5000)),
+            "range_cooldown_seconds": 1.0,
             "replica_lost_seconds": 2.0,
             "storage_timeout_seconds": 2.0,
             "join_seconds": 1.0,
@@ -236,6 +245,7 @@ class ScaleOut:
         self.members: dict[str, Member] = {}
         self.range_map = RangeMap()
         self.on_map: Any = lambda before, after: None
+        self.has_raised_limits = False
         self._map_position = 0
         self._processes: dict[str, Process] = {}
         self._fsynced_lsn = {node.name: 0 for node in cluster.members}
@@ -253,7 +263,13 @@ class ScaleOut:
             for module in map(importlib.import_module, CLOCK_READERS):
                 stack.enter_context(patch.multiple(module, **{k: v for k, v in clocks.items() if hasattr(module, k)}))
             stack.enter_context(self.disks.installed())
+            stack.enter_context(patch.object(placer, "next_map", self._next_map))
             yield
+
+    def _next_map(self, current: RangeMap, reports: Any, lost: Any, limits: Any, history: Any, **options: bool) -> Any:
+        if self.has_raised_limits:
+            limits = limits._replace(range_bytes_max=limits.range_bytes_max * 8, range_load_max=1e9)
+        return placement.next_map(current, reports, lost, limits, history, **options)
 
     def context(self, node: SimulatedNode, environment: Environment, region: str, fail: Any) -> NodeContext:
         """Return the configuration of a node's new process."""
@@ -374,6 +390,7 @@ class ScaleOut:
         )
         for each in self.range_map.ranges:
             is_at_rest = all(one.state == "serving" and not one.is_leaving for one in each.replicas)
+            is_at_rest = is_at_rest and not each.joins_next and not each.extra_regions
             if not is_at_rest or sorted(nodes[one.node].region for one in each.replicas) != wanted:
                 return f"range {each.name} has {each.replicas}"
             if any(nodes[one.node].is_draining for one in each.replicas):

@@ -117,7 +117,7 @@ def _read_newest(original: Function) -> Function:
 
 
 def _no_holds(original: Function) -> Function:
-    return lambda view: []
+    return lambda view, ranges: []
 
 
 def _applied_is_durable(original: Function) -> Function:

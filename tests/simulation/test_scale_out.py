@@ -1,7 +1,7 @@
 """The simulation of a cluster with stateless gateways, storage nodes and members without tables.
 
-Goal: with kills, pauses and partitions in the middle of splits, copies and moves, no commit is lost, no history has an
-anomaly, every replica equals a replay, the change stream has each transaction once, and the cluster heals.
+Goal: with kills, pauses and partitions in the middle of splits, merges, copies and moves, no commit is lost, no history
+has an anomaly, every replica equals a replay, the change stream has each transaction once, and the cluster heals.
 
 Method: see DESIGN.md. `python -m tests.simulation --scale-out --seed N` replays one seed.
 """
@@ -28,7 +28,13 @@ QUICK_MUTANTS = ("cdc_image_after",)
 
 COVERED = (
     "splits",
+    "splits by load",
+    "merges",
+    "merges canceled",
+    "extra replicas added",
+    "extra replicas removed",
     "moves",
+    "fault during a merge",
     "fault during a split",
     "fault during a copy",
     "fault during a move",

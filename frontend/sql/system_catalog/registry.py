@@ -343,6 +343,8 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("region", 25),
         ("state", 25),
         ("events_behind", 20),
+        ("reads_per_second", 701),
+        ("writes_per_second", 701),
     ),
     "settings": (("name", 25), ("setting", 25), ("unit", 25), ("source", 25), ("context", 25)),
     "storage": (

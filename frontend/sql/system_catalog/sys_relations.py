@@ -89,16 +89,25 @@ def _ranges(context: Context) -> Iterator[Row]:
 
     It has rows only in a cluster with storage nodes, and only for members of pg_read_all_stats. `begins_in` names the
     table or index of the range's first key, and is null for the first range and if that table has been dropped. `state`
-    is `building`, `serving`, `leaving` or `unreachable`.
+    is `building`, `serving`, `leaving` or `unreachable`. The rates are those of the replica over about three seconds. A
+    read is one request of a gateway, plus one for every 64 rows, and a write is one row or index entry.
     """
     if context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID):
         overview = context.system.ranges()
         regions = {node.name: node.region for node in overview.nodes}
         for each in overview.ranges:
             replicas: list[Row] = [
-                (one.node, regions.get(one.node), one.state, one.events_behind) for one in each.replicas
+                (
+                    one.node,
+                    regions.get(one.node),
+                    one.state,
+                    one.events_behind,
+                    one.reads_per_second,
+                    one.writes_per_second,
+                )
+                for one in each.replicas
             ]
-            for replica in replicas or [(None, None, None, None)]:
+            for replica in replicas or [(None,) * 6]:
                 yield (each.name, each.begins_in or None, each.size_bytes, *replica)
 
 

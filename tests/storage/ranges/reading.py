@@ -82,6 +82,9 @@ class Node:
     def hold_snapshot(self, owner: object, snapshot: int | None) -> None:
         self.holds[owner] = snapshot
 
+    def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
+        pass
+
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         self.drop(view)
 

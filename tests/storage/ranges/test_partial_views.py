@@ -1,7 +1,7 @@
-"""Tests of storage views with bounds: selection of writes, the dealer, trimming, and sizes.
+"""Tests of storage views with bounds: selection of writes, the dealer, trimming, joining, and sizes.
 
 Method: a seed generates transactions with DDL, applied whole, in parts or staged, between which views are split,
-crashed, archived and collected. Every view must then equal the model within its bounds at every retained snapshot.
+joined, crashed, archived and collected. Every view must then equal the model within its bounds at every retained snapshot.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from journal.event import Event, Write, WriteKind
 from storage import view as view_module
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import ARCHIVE_PREFIX
+from storage.erasure import ERASED_KEY, erased_us
 from storage.mvcc import staged_writes, trimming
 from storage.mvcc.logical_sizes import finish
-from storage.ranges import range_sizes
+from storage.ranges import joining, range_sizes
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.view import StorageView
@@ -108,14 +109,19 @@ class Ranges:
         self.workload.committed(transaction, whole.commit_ts)
 
     def disturb(self) -> list[StorageView]:
-        """Perhaps split or crash a view, and return the views that replace it."""
-        if self.random.random() > 0.2:
+        """Perhaps split, join or crash views, and return the views that replace them."""
+        if self.random.random() > 0.25:
             return []
         view = self.random.choice(self.dealer.views)
         middle = self.workload.split_key(view.bounds) if self.random.random() < 0.6 else None
         self.met["with layers"] += bool(view.store.layers)
         self.met["with staged rows"] += view.layers.has_uncommitted
-        if middle is None:
+        other = next((each for each in self.dealer.views if each.bounds.low == view.bounds.high), None)
+        if other is not None and self.random.random() < 0.35:
+            made = [self.joined(*self.random.sample([view, other], 2))]
+            self.dealer.remove(other)
+            other.close()
+        elif middle is None:
             crash_image(view.path, path := self.new_path())
             made = [small_view(path, NO_KEYS)]
             assert made[0].bounds == view.bounds or not made[0].frontier.position
@@ -130,6 +136,23 @@ class Ranges:
                 each.apply([logged])
             self.dealer.add(each)
         return made
+
+    def joined(self, view: StorageView, other: StorageView) -> StorageView:
+        """Join checkpoints of two views, and check the result at every snapshot that both have."""
+        copies = [self.half(each, each.bounds) for each in (view, other)]
+        self.met["joined with other archives"] += view.garbage.archived_us != other.garbage.archived_us
+        self.met["joined with other horizons"] += view.horizon != other.horizon
+        self.met["joined with direct loads"] += bool(other.store.direct_loads)
+        self.met["joined with layers"] += bool(other.store.layers)
+        for _ in joining.join_views(*copies):
+            pass
+        for each in copies:
+            each.close()
+        whole = StorageView(copies[0].path, bounds=NO_KEYS, cache_bytes=1 << 20, needs_sizes=False)
+        assert whole.bounds == (min(view.bounds.low, other.bounds.low), max(view.bounds.high, other.bounds.high))
+        assert whole.horizon == max(view.horizon, other.horizon)
+        self.workload.check(whole)
+        return whole
 
     def half(self, view: StorageView, bounds: Bounds) -> StorageView:
         """Trim a checkpoint of the view, which may crash and start again at any step."""
@@ -165,7 +188,7 @@ class Ranges:
 
 
 @pytest.mark.parametrize("first_seed", range(0, 60 if SOAK else 3, 3))
-def test_ranges_equal_the_model_through_splits_and_crashes(
+def test_ranges_equal_the_model_through_splits_joins_and_crashes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_seed: int
 ) -> None:
     monkeypatch.setattr(trimming, "KEYS_PER_STEP", 12)
@@ -187,7 +210,33 @@ def test_ranges_equal_the_model_through_splits_and_crashes(
             view.close()
         met += ranges.met
         shutil.rmtree(ranges.path)
-    assert first_seed or met.keys() == {"with layers", "with staged rows", "crash before", "crash after"}
+    joins = {f"joined with {what}" for what in ("other archives", "other horizons", "direct loads", "layers")}
+    assert first_seed or met.keys() >= {"with layers", "with staged rows", "crash before", "crash after", *joins}
+
+
+def test_a_joined_view_has_the_earlier_erasure_and_counts_an_incomplete_event_once(tmp_path: Path) -> None:
+    middle = row_key(1000, 5)
+    views = [
+        small_view(tmp_path / "low", Bounds(FIRST_KEY, middle)),
+        small_view(tmp_path / "up", Bounds(middle, END_KEY)),
+    ]
+    rows = [(row_key(1000, number), b"old", INSERT) for number in range(10)]
+    first = event(2, [(key, b"newer", UPDATE) for key, _, _ in rows[2:8]], more=True)
+    for view, erased in zip(views, (9, 4), strict=True):
+        view.apply([ddl(1, [table_write(20000, 1000), *rows]), first])
+        view.written_database()[ERASED_KEY] = erased.to_bytes(8)
+    with pytest.raises(ValueError, match="cannot be joined"):
+        next(joining.join_views(views[0], views[0]))
+    for _ in joining.join_views(*views):
+        pass
+    for view in views:
+        view.close()
+    whole = small_view(tmp_path / "low", TABLES)
+    assert erased_us(whole) == 4
+    whole.apply([first, event(2, [], part=1)])
+    assert whole.sizes.row_count(1000).rows == 10
+    assert sum(finish(whole.sizes.measure_sizes()).values()) == 10 * len(middle) + 4 * len(b"old") + 6 * len(b"newer")
+    whole.close()
 
 
 def test_a_partial_view_is_never_taken_for_a_whole_one(tmp_path: Path) -> None:

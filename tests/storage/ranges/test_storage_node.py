@@ -150,12 +150,30 @@ class Storage:
             assert verdict.committed, verdict
             self.workload.committed(transaction, verdict.commit_ts)
 
-    async def place(self, changed: dict[Bounds, dict[str, Any]]) -> None:
+    async def place(self, changed: dict[Bounds, dict[str, Any]], joins_next: Bounds | None = None) -> None:
         """Commit ranges, each with the state of its replicas by node."""
+        gone = {old.low for old in self.map if any(map(old.overlaps, changed))} - {new.low for new in changed}
         self.map = {old: nodes for old, nodes in self.map.items() if not any(map(old.overlaps, changed))} | changed
-        ranges = [KeyRange(*bounds, tuple(map(RangeReplica, on, on.values()))) for bounds, on in changed.items()]
+        ranges = [
+            KeyRange(*bounds, tuple(map(RangeReplica, on, on.values())), (), bounds == joins_next)
+            for bounds, on in changed.items()
+        ]
         writes = [(RANGE_PREFIX + each.low, msgspec.msgpack.encode(each), int(WriteKind.UPDATE)) for each in ranges]
+        writes += [(RANGE_PREFIX + low, b"", int(WriteKind.DELETE)) for low in sorted(gone)]
         assert (await self.replica.submit(self._proposal(writes, []))).committed
+
+    async def merge(self, first: Bounds, second: Bounds, nodes: dict[str, Any], kills: Callable[[], bool]) -> None:
+        """Merge two ranges on these nodes as the placer does, perhaps with kills in between."""
+        whole = Bounds(first.low, second.high)
+        await self.until(lambda: all(self.nodes[name]._covering(each) for name in nodes for each in (first, second)))
+        await self.place({first: nodes, second: nodes}, joins_next=first)
+        for name in nodes:
+            await asyncio.sleep(self.workload.random.random() / 20)
+            if kills():
+                await self.kill(name)
+                await self.start(name)
+        await self.until(lambda: all(self.nodes[name]._covering(whole) for name in nodes))
+        await self.place({whole: nodes})
 
     def has_exactly(self, name: str) -> bool:
         """Check whether a node has a current view for each of its ranges, and no other."""
@@ -209,7 +227,7 @@ def with_storage(
 
 
 @pytest.mark.parametrize("seed", range(20 if SOAK else 1))
-def test_replicas_equal_the_model_through_splits_moves_and_kills(tmp_path: Path, seed: int) -> None:
+def test_replicas_equal_the_model_through_splits_merges_moves_and_kills(tmp_path: Path, seed: int) -> None:
     async def work(storage: Storage) -> None:
         chance, names = storage.workload.random, ["a", "b", "c"]
         storage.limits = storage.limits._replace(retention_us=300_000)
@@ -220,7 +238,14 @@ def test_replicas_equal_the_model_through_splits_moves_and_kills(tmp_path: Path,
         async def disturb() -> None:
             bounds = chance.choice(sorted(storage.map))
             nodes, name, way = storage.map[bounds], chance.choice(names), chance.random()
-            if way < 0.25 and (middle := storage.workload.split_key(bounds)):
+            following = next((each for each in storage.map if each.low == bounds.high), None)
+            if (
+                way < 0.2
+                and following
+                and (both := {each: "serving" for each in nodes if each in storage.map[following]})
+            ):
+                await storage.merge(bounds, following, both, lambda: chance.random() < 0.3)
+            elif way < 0.35 and (middle := storage.workload.split_key(bounds)):
                 await storage.place({Bounds(bounds.low, middle): nodes, Bounds(middle, bounds.high): nodes})
             elif way < 0.55:
                 await storage.place({bounds: {name: "building"} | nodes})
@@ -244,6 +269,22 @@ def test_replicas_equal_the_model_through_splits_moves_and_kills(tmp_path: Path,
         await storage.until(lambda: all(storage.folders(name).keys() <= {""} for name in names))
 
     with_storage(tmp_path, work, seed=seed)
+
+
+def test_a_node_that_has_missed_a_merge_joins_its_copies_without_the_journal(tmp_path: Path) -> None:
+    async def work(storage: Storage) -> None:
+        middle = row_key(1001, 20)
+        await storage.serve("a", LOWER, Bounds(UPPER.low, middle), Bounds(middle, UPPER.high))
+        await storage.stop("a")
+        storage.remove_events()
+        assert storage.replica.events.first_position > 1
+        await storage.place({TABLES: {"a": "building"}})
+        await storage.commit(5)
+        await storage.start("a")
+        await storage.settle(snapshots=100)
+        await storage.until(lambda: storage.folders("a") == {"": 1})
+
+    with_storage(tmp_path, work)
 
 
 def test_a_divided_view_is_deleted_although_its_last_range_keeps_splitting(

@@ -1,0 +1,90 @@
+"""A skewed load in the simulation of a cluster with four storage nodes and two replicas of each range.
+
+Goal: if 90 % of the reads go to 1 % of the keys, the busiest node's share of the requests falls within two minutes to
+what allows 70 % of the rate of an even load. The ranges then stay as they are, and are merged when the load has ended.
+
+Method: the test counts the requests that arrive at each node. The placer's intervals are those of production. Its
+threshold is lower, because the simulation sends only a hundred requests a second. The usual clients and checks run too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+from random import Random
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from storage.ranges import load, placer
+from storage.ranges.storage_node import StorageNode
+from tests.simulation import run, scale_out
+from tests.simulation.scale_out import ScaleOut
+from tests.simulation.sql import SqlClient
+from tests.soak import soak
+
+ROWS = 10_000
+PERIOD_SECONDS = 15
+COOLDOWN_SECONDS = 20.0
+
+
+async def _scenario(nodes: ScaleOut, client: SqlClient) -> None:
+    cluster, chance, requests = nodes.cluster, Random(nodes.cluster.seed), Counter[str]()
+    nodes.storage_nodes[-1].absent = False
+    nodes.storage_nodes[-1].start_unless_up()
+    connection = await client.connected()
+    await connection.query("CREATE TABLE item (id int PRIMARY KEY, amount int)")
+    for first in range(0, ROWS, 500):
+        await connection.query(f"INSERT INTO item SELECT n, n FROM generate_series({first}, {first + 499}) n")
+    note_read, shares, changes = StorageNode.note_read, [], []
+
+    def counted(storage: StorageNode, *arguments: Any) -> None:
+        requests[storage._record.name] += 1
+        note_read(storage, *arguments)
+
+    with patch.object(StorageNode, "note_read", counted):
+        for _ in range(150 // PERIOD_SECONDS):
+            requests.clear()
+            end = cluster.loop.time() + PERIOD_SECONDS
+            while cluster.loop.time() < end:
+                key = (
+                    chance.randrange(7000, 7000 + ROWS // 100) if chance.random() < 0.9 else chance.randrange(ROWS - 1)
+                )
+                rows = await connection.query(f"SELECT sum(amount) FROM item WHERE id BETWEEN {key} AND {key + 1}")
+                assert rows == [[str(2 * key + 1)]]
+            shares.append(max(requests.values()) / requests.total())
+            changes.append([cluster.counts[what] for what in ("splits", "moves", "merges")])
+            print(
+                f"{requests.total() / PERIOD_SECONDS:.0f} requests/s, busiest {shares[-1]:.1%}, changes {changes[-1]}"
+            )
+    assert shares[0] > 0.4
+    assert max(shares[120 // PERIOD_SECONDS - 1 :]) < 1 / 4 / 0.7
+    assert changes[-1] == changes[-3]
+    await cluster.wait_for(lambda: len(nodes.range_map.ranges) == 1, 150, "the ranges are not merged")
+    assert cluster.counts["splits"] == changes[-1][0]
+    await asyncio.sleep(1)
+
+
+@soak
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("seed", [1])
+def test_a_skewed_load_is_spread_within_two_minutes(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    initialize = ScaleOut.__init__
+
+    def with_settings(nodes: ScaleOut, *arguments: Any) -> None:
+        initialize(nodes, *arguments)
+        nodes._settings.update(
+            range_bytes_max=1 << 30, range_replicas=2, range_load_max=10, range_cooldown_seconds=COOLDOWN_SECONDS
+        )
+        for node in nodes.cluster.clients:
+            assert isinstance(node, scale_out.JournalClientNode)
+            node.region = scale_out.REGION
+
+    monkeypatch.setattr(ScaleOut, "__init__", with_settings)
+    monkeypatch.setattr(run, "GEOGRAPHIES", run.GEOGRAPHIES[:1])  # type: ignore[attr-defined]
+    for module, name in ((load, "WINDOW_SECONDS"), (load, "SAMPLES_MIN"), (placer, "POLL_SECONDS")):
+        monkeypatch.setitem(scale_out.LIMITS, f"{module.__name__}.{name}", (getattr(module, name),))
+    result = run.run_seed(seed, replace(run.SCALE_OUT, seconds=300, clients=1, pause_seconds=4, scenario=_scenario))
+    assert not result.problems
