@@ -14,11 +14,14 @@ from typing import Any
 
 import psycopg
 
-from loadtest.scale.cluster import Cluster, cluster
+from loadtest.cpu_time import cpu_time_seconds
+from loadtest.scale.cluster import cluster
 
 ROWS = 100_000
 HOT_KEYS = range(70_000, 70_000 + ROWS // 100)
-PERIOD_SECONDS = 10
+PERIOD_SECONDS = 15
+WINDOW_SECONDS = 3
+"""The time that the rates in `sys.ranges` cover."""
 LOAD_SECONDS = 120
 COOLDOWN_SECONDS = 20
 MERGE_SECONDS_MAX = 180
@@ -37,15 +40,20 @@ def run(nodes_count: int, rate: int, load_max: int) -> bool:
             nodes.settled()
             print("seconds  statements/s  ranges  busiest node's share of: reads  CPU time")
             for seconds in range(PERIOD_SECONDS, LOAD_SECONDS + 1, PERIOD_SECONDS):
-                before = _cpu_seconds(nodes, names)
-                count = _read(connection, rate)
-                used = _cpu_seconds(nodes, names) - before
-                rows = connection.execute("SELECT range_name, node_name, reads_per_second FROM sys.ranges").fetchall()
-                reads = [sum(each or 0 for _, node, each in rows if node == name) for name in names]
-                share = max(reads) / max(sum(reads), 1)
+                before = {name: cpu_time_seconds(nodes[name].pid) for name in names}
+                count, reads = 0, Counter[str]()
+                for _ in range(PERIOD_SECONDS // WINDOW_SECONDS):
+                    count += _read(connection, rate)
+                    rows = connection.execute(
+                        "SELECT range_name, node_name, reads_per_second FROM sys.ranges"
+                    ).fetchall()
+                    for _, node, reads_per_second in rows:
+                        reads[node] += reads_per_second or 0
+                used = [cpu_time_seconds(nodes[name].pid) - before[name] for name in names]
+                share = max(reads.values()) / max(reads.total(), 1)
                 print(
                     f"{seconds:>7}  {count / PERIOD_SECONDS:>12.0f}  {len({row[0] for row in rows}):>6}  {share:>30.0%}"
-                    f"  {max(used.values()) / sum(used.values()):>8.0%}",
+                    f"  {max(used) / sum(used):>8.0%}",
                     flush=True,
                 )
             print(f"an even share is {1 / nodes_count:.0%}; the reads allow {1 / nodes_count / share:.0%} of that rate")
@@ -58,9 +66,9 @@ def run(nodes_count: int, rate: int, load_max: int) -> bool:
 
 
 def _read(connection: psycopg.Connection[Any], rate: int) -> int:
-    """Read for one period, and return the number of statements. Raise SystemExit for a wrong result."""
+    """Read for one window, and return the number of statements. Raise SystemExit for a wrong result."""
     began, count = time.monotonic(), 0
-    while (elapsed := time.monotonic() - began) < PERIOD_SECONDS:
+    while (elapsed := time.monotonic() - began) < WINDOW_SECONDS:
         time.sleep(max(count / rate - elapsed, 0))
         key = random.choice(HOT_KEYS if random.random() < 0.9 else range(ROWS))
         found = connection.execute("SELECT sum(amount) FROM item WHERE id BETWEEN %s AND %s", (key, key + 1)).fetchone()
@@ -68,7 +76,3 @@ def _read(connection: psycopg.Connection[Any], rate: int) -> int:
             raise SystemExit(f"the sum of the rows {key} and {key + 1} is {found}")
         count += 1
     return count
-
-
-def _cpu_seconds(nodes: Cluster, names: list[str]) -> Counter[str]:
-    return Counter({name: nodes[name].cpu_seconds() for name in names})

@@ -41,6 +41,7 @@ class LoadMeter:
         self.reads_per_second = self.writes_per_second = 0.0
         self._middle = b""  # of the last window's samples
         self._dividing: bytes | None = None
+        self._failures = 0
         self._begin_window()
 
     def _begin_window(self) -> None:
@@ -78,13 +79,15 @@ class LoadMeter:
         self.reads_per_second = round(self._reads / self._seconds, 1)
         self.writes_per_second = round(self._writes / self._seconds, 1)
         samples, middle = sorted(self._samples), self._middle
-        self._dividing, self._middle = None, b""
-        if len(samples) >= SAMPLES_MIN:
-            self._middle = _middle(samples)
-            # The key of one window must prove itself in the next. That of ascending inserts never does.
-            if middle:
-                share = bisect_left(samples, middle) / len(samples)
-                self._dividing = middle if SIDE_SHARE_MIN <= share <= 1 - SIDE_SHARE_MIN else b""
+        self._dividing, self._middle = None, _middle(samples) if len(samples) >= SAMPLES_MIN else b""
+        # The key of one window must prove itself in the next. That of ascending inserts never does.
+        if not (middle and self._middle):
+            self._failures = 0
+        elif SIDE_SHARE_MIN <= bisect_left(samples, middle) / len(samples) <= 1 - SIDE_SHARE_MIN:
+            self._dividing, self._failures = middle, 0
+        else:
+            self._failures += 1
+            self._dividing = b"" if self._failures > 1 else None  # after one failure, the load may just have shifted
         self._begin_window()
 
     def dividing_key(self, view: StorageView) -> bytes | None:

@@ -4,7 +4,7 @@ Goal: if 90 % of the reads go to 1 % of the keys, the busiest node's share of th
 what allows 70 % of the rate of an even load. The ranges then stay as they are, and are merged when the load has ended.
 
 Method: the test counts the requests that arrive at each node. The placer's intervals are those of production. Its
-threshold is lower, because the simulation sends only a hundred requests a second. The usual clients and checks run too.
+threshold is lower, because the simulation sends about a hundred requests a second. The usual clients and checks run too.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.simulation.scale_out import ScaleOut
 from tests.simulation.sql import SqlClient
 from tests.soak import soak
 
-ROWS = 10_000
+ROWS = 5000
 PERIOD_SECONDS = 15
 COOLDOWN_SECONDS = 20.0
 
@@ -45,22 +45,21 @@ async def _scenario(nodes: ScaleOut, client: SqlClient) -> None:
         note_read(storage, *arguments)
 
     with patch.object(StorageNode, "note_read", counted):
-        for _ in range(150 // PERIOD_SECONDS):
+        for seconds in (3, 12, *[PERIOD_SECONDS] * 9):
             requests.clear()
-            end = cluster.loop.time() + PERIOD_SECONDS
+            end = cluster.loop.time() + seconds
             while cluster.loop.time() < end:
                 key = (
-                    chance.randrange(7000, 7000 + ROWS // 100) if chance.random() < 0.9 else chance.randrange(ROWS - 1)
+                    chance.randrange(3500, 3500 + ROWS // 100) if chance.random() < 0.9 else chance.randrange(ROWS - 1)
                 )
                 rows = await connection.query(f"SELECT sum(amount) FROM item WHERE id BETWEEN {key} AND {key + 1}")
                 assert rows == [[str(2 * key + 1)]]
+                await asyncio.sleep(0.007)
             shares.append(max(requests.values()) / requests.total())
             changes.append([cluster.counts[what] for what in ("splits", "moves", "merges")])
-            print(
-                f"{requests.total() / PERIOD_SECONDS:.0f} requests/s, busiest {shares[-1]:.1%}, changes {changes[-1]}"
-            )
+            print(f"{requests.total() / seconds:.0f} requests/s, busiest {shares[-1]:.1%}, changes {changes[-1]}")
     assert shares[0] > 0.4
-    assert max(shares[120 // PERIOD_SECONDS - 1 :]) < 1 / 4 / 0.7
+    assert max(shares[-3:]) < 1 / 4 / 0.7
     assert changes[-1] == changes[-3]
     await cluster.wait_for(lambda: len(nodes.range_map.ranges) == 1, 150, "the ranges are not merged")
     assert cluster.counts["splits"] == changes[-1][0]
@@ -84,6 +83,7 @@ def test_a_skewed_load_is_spread_within_two_minutes(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(ScaleOut, "__init__", with_settings)
     monkeypatch.setattr(run, "GEOGRAPHIES", run.GEOGRAPHIES[:1])  # type: ignore[attr-defined]
+    monkeypatch.setitem(scale_out.LIMITS, "storage.ranges.storage_node.FLUSH_SECONDS", (30.0,))  # nothing is compacted
     for module, name in ((load, "WINDOW_SECONDS"), (load, "SAMPLES_MIN"), (placer, "POLL_SECONDS")):
         monkeypatch.setitem(scale_out.LIMITS, f"{module.__name__}.{name}", (getattr(module, name),))
     result = run.run_seed(seed, replace(run.SCALE_OUT, seconds=300, clients=1, pause_seconds=4, scenario=_scenario))

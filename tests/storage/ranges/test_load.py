@@ -58,7 +58,8 @@ def test_a_skewed_load_is_divided_among_its_hot_keys_at_a_stored_key(view: Stora
 
 def test_neither_one_hot_key_nor_ascending_keys_are_divided(view: StorageView) -> None:
     hot, ascending = LoadMeter(), LoadMeter()
-    for first in (0, 500):
+    for first in (0, 300, 600):
+        assert (hot.dividing_key(view), ascending.dividing_key(view)) == (None, None)
         read(hot, [KEYS[7]] * 900 + KEYS[::10])
-        read(ascending, KEYS[first : first + 500])
+        read(ascending, KEYS[first : first + 300])
     assert (hot.dividing_key(view), ascending.dividing_key(view)) == (b"", b"")

@@ -375,3 +375,22 @@ def test_a_row_may_be_larger_than_a_frame(tmp_path: Path, monkeypatch: pytest.Mo
         assert blocked.value.pending is None  # running the statement again would not help
 
     with_cluster(tmp_path, test)
+
+
+def test_counts_from_before_a_merge_and_after_the_next_split_are_not_added_up(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        stale, other = cluster.nodes
+        cluster.commit(rows(10))
+        stale.build(FIRST_KEY, key(6))
+        other.build(key(4), END_KEY)
+        cluster.place([key(4), key(6)], builds=False)
+        _, is_exact = await waiting.call(cluster.store.count_tables, [1000], NEWEST)
+        assert not is_exact
+        with pytest.raises(waiting.ReadFailed, match="the ranges changed"):
+            await waiting.call(cluster.store.measure_sizes)
+        stale.drop(stale.views[0])
+        stale.build(FIRST_KEY, END_KEY)
+        totals, is_exact = await waiting.call(cluster.store.count_tables, [1000], NEWEST)
+        assert (totals[1000].rows, is_exact) == (10, True)
+
+    with_cluster(tmp_path, test, ("north", "north"))
