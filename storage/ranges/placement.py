@@ -281,7 +281,9 @@ class _Step:
         return found
 
     def _wanted(self, key_range: KeyRange, region: str) -> int:
-        return min(self._limits.range_replicas + key_range.extra_regions.count(region), len(self._usable[region]))
+        return min(
+            self._limits.range_replicas + key_range.extra_regions.count(region), len(self._usable.get(region, ()))
+        )
 
     def _survey_unsettled(self, place: int) -> int:
         """Bring the states of a range's replicas up to date, and return its size or an estimate."""
@@ -539,7 +541,7 @@ class _Step:
         for place in dict.fromkeys([*self._replicated, *self._busy]):
             yield
             load = self._loads.get(place, _NO_LOAD)
-            for region, usable in self._usable.items():
+            for region in dict.fromkeys([*self._usable, *self._ranges[place].extra_regions]):
                 each = self._ranges[place]
                 reads, count = load.reads.get(region, 0), self._wanted(each, region)
                 if region in each.extra_regions and reads > (count - 1) * limits.range_load_max / 2:
@@ -551,7 +553,7 @@ class _Step:
                     extra.remove(region)
                     self._put(place, replace(each, extra_regions=tuple(extra)))
                 elif (
-                    count < len(usable)
+                    count < len(self._usable.get(region, ()))
                     and reads / count > max(limits.range_load_max, load.writes, 0.75 * self._mean_load(region))
                     and any(copy.load_key is not None for copy in self._exact_copies(each).values())
                     and (target := self._target(each, region, rank=self._node_loads.__getitem__))

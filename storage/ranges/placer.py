@@ -184,9 +184,8 @@ class Placer:
     def _on_overview(self, channel: Channel, body: int, reply: Reply) -> None:
         self._waiting_replies.append(reply)
         if self._answering is None or self._answering.done():
-            if self._answering is not None:
-                self._answering.result()
             self._answering = asyncio.ensure_future(self._answer())
+            self._answering.add_done_callback(lambda task: task.cancelled() or task.result())  # raises its error
 
     async def _answer(self) -> None:
         while replies := self._waiting_replies:

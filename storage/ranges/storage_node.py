@@ -598,9 +598,14 @@ class StorageNode:
             ranges = self.range_map.overlapping(low, high)
             others = [each for each in ranges if (each.low, each.high) not in current]
             # A range that keeps growing is split again before its view is built, so the view of its parent must do.
-            for view, replica in self._replicas.items() if others else ():
-                if replica.is_current and view.bounds != (low, high) and Bounds(low, high).covers(view.bounds):
-                    others = [each for each in others if not view.bounds.covers(Bounds(each.low, each.high))]
+            covered = {
+                each.low
+                for view, replica in (self._replicas.items() if others else ())
+                if replica.is_current and view.bounds != (low, high) and Bounds(low, high).covers(view.bounds)
+                for each in self.range_map.overlapping(*view.bounds)
+                if view.bounds.covers(Bounds(each.low, each.high))
+            }
+            others = [each for each in others if each.low not in covered]
             is_served = all(
                 (each.low, each.high) not in wanted and any(replica.state == "serving" for replica in each.replicas)
                 for each in others

@@ -24,6 +24,7 @@ from journal.remote.follower import Follower
 from storage.before_images import RemoteBeforeImages
 from storage.encoding.bounds import SYSTEM_KEYS
 from storage.encoding.messages import RANGES_STORAGE_ID
+from storage.mvcc.row_counts import RowCounts
 from storage.ranges import system_view
 from storage.ranges.read_server import ReadServer
 from storage.ranges.remote_log import RemoteEventLog
@@ -116,6 +117,10 @@ def _read_newest(original: Function) -> Function:
     return get
 
 
+def _keep_own_count(original: Function) -> Function:
+    return lambda self, storage, more: None
+
+
 def _no_holds(original: Function) -> Function:
     return lambda view, ranges: []
 
@@ -198,6 +203,9 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "_flush",
         _flush_frontier_only,
         STORAGE_CRASHES,
+    ),
+    "3_merge_loses_counts": _mutant(
+        "a merged view counts the rows of only one range", RowCounts, "extend", _keep_own_count, CALM
     ),
     "4_answer_at_verdict": _mutant(
         "COMMIT is answered when the member has the event", Commits, "_on_reply", _answer_at_verdict, TRANSFERS
