@@ -163,7 +163,7 @@ class LoadHistory:
         return subject in self._noted[fact] and self.seconds_since(fact, subject) < seconds
 
     def prune(self, ranges: Sequence[KeyRange], seconds: float) -> Iterator[None]:
-        """Forget the facts that are older than this, and the loads of other ranges, once in that time. Yield between."""
+        """Forget older facts than this, and the loads of other ranges, once in that time. Yield between steps."""
         if self.seconds - self._pruned_at < seconds:
             return
         self._pruned_at = self.seconds

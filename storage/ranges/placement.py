@@ -96,7 +96,7 @@ class _NodeCopies:
         if not self._lows:
             ordered = sorted(self._copies, key=lambda each: each.low)
             self._lows = [each.low for each in ordered]
-            self._widest = [*accumulate(ordered, lambda best, each: each if each.high > best.high else best)]
+            self._widest = list(accumulate(ordered, _ending_last))
         place = bisect_right(self._lows, key)
         return self._widest[place - 1] if place and key < self._widest[place - 1].high else None
 
@@ -716,6 +716,10 @@ class _Step:
         here = [each for each in key_range.replicas if each.node in nodes]
         is_known = self._copies.size_bytes(key_range) is not None
         return is_known and all(not each.is_leaving and self._is_sound(each, key_range) for each in here)
+
+
+def _ending_last(one: ReplicaReport, other: ReplicaReport) -> ReplicaReport:
+    return other if other.high > one.high else one
 
 
 def _staying(key_range: KeyRange, nodes: list[str]) -> list[RangeReplica]:

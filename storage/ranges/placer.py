@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
@@ -18,7 +18,7 @@ import msgspec
 
 from journal.callbacks import result_of
 from journal.configuration import Peer
-from journal.event import Event, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
+from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS

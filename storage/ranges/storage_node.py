@@ -257,8 +257,9 @@ class StorageNode:
                 replica.middle_search = self._spawn_for(replica, self._find_middle(replica))
             position, middle = view.frontier.position, replica.middle_key if is_large else b""
             durable = replica.durable_position if replica.is_checked else 0
+            low, high = view.bounds
             load = replica.load.reads_per_second, replica.load.writes_per_second, load_key
-            reports.append(ReplicaReport(*view.bounds, position, durable, replica.is_current, size, middle, *load))
+            reports.append(ReplicaReport(low, high, position, durable, replica.is_current, size, middle, *load))
         total, _, free = shutil.disk_usage(self._files.folder)
         position, has_feed = self._system_view.frontier.position, self._client.has_quorum
         return StorageReport(position, total, free, tuple(reports), has_feed, RECORD_FORMAT)

@@ -1,8 +1,8 @@
 """The faults of a cluster with storage nodes: the general ones, the operator's, and those aimed at a range's changes.
 
-A split, a merge or a copy takes tens of milliseconds, so a fault at a random time seldom meets one. Whenever a storage node
-starts to build a replica, and whenever the map changes, a fault may therefore follow within that time. It strikes the
-builder, another holder of the range, the leader or a gateway.
+A split, a merge or a copy takes tens of milliseconds, so a fault at a random time seldom meets one. Whenever a storage
+node starts to build a replica, and whenever the map changes, a fault may therefore follow within that time. It strikes
+the builder, another holder of the range, the leader or a gateway.
 """
 
 from __future__ import annotations

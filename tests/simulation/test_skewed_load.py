@@ -4,7 +4,8 @@ Goal: if 90 % of the reads go to 1 % of the keys, the busiest node's share of th
 what allows 70 % of the rate of an even load. The ranges then hardly change, and are merged when the load has ended.
 
 Method: the test counts the requests that arrive at each node. The placer's intervals are those of production. Its
-threshold is lower, because the simulation sends about a hundred requests a second. The usual clients and checks run too.
+threshold is lower, because the simulation sends about a hundred requests a second. The usual clients and checks run
+too.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Tests of storage views with bounds: selection of writes, the dealer, trimming, joining, and sizes.
 
 Method: a seed generates transactions with DDL, applied whole, in parts or staged, between which views are split,
-joined, crashed, archived and collected. Every view must then equal the model within its bounds at every retained snapshot.
+joined, crashed, archived and collected. Every view must then equal the model within its bounds at every retained
+snapshot.
 """
 
 from __future__ import annotations

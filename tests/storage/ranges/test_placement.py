@@ -292,12 +292,15 @@ def test_a_skewed_load_is_spread_and_then_nothing_changes_until_it_ends(kind: st
     setattr(model, kind, skewed(model, 40_000))
     assert model.busiest_share() > 0.45
     changes = model.run(100)
-    assert changes["splits"] and changes["copies"] and not changes["merges"]
+    assert changes["splits"]
+    assert changes["copies"]
+    assert not changes["merges"]
     assert model.busiest_share() < 1 / 6 / 0.7
     assert not model.run(100)
     setattr(model, kind, {})
     changes = model.run(100)
-    assert changes["merges"] and not changes["splits"]
+    assert changes["merges"]
+    assert not changes["splits"]
     assert len(model.map.ranges) <= count + 2
     assert model.counts() == {(("north", 2),)}
 
