@@ -41,7 +41,7 @@ def test_status_explains_what_it_does_not_know() -> None:
     console = Console(width=200)
     with console.capture() as shown:
         console.print(*_storage_tables(Overview(ranges, [node("s1", "a", is_reachable=False)])))
-    assert shown.get().count("unknown") == 2
+    assert shown.get().count("unknown") == 3
     assert shown.get().index("(first range)") < shown.get().index("(dropped table)")
 
 

@@ -188,6 +188,7 @@ class Ranges:
                 view.flush()
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("first_seed", range(0, 60 if SOAK else 3, 3))
 def test_ranges_equal_the_model_through_splits_joins_and_crashes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_seed: int
