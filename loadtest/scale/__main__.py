@@ -4,6 +4,7 @@
     python -m loadtest.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
     python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
     python -m loadtest.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
+    python -m loadtest.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
 
 Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, inserts, storage, throughput
+from loadtest.scale import bulk, inserts, skew, storage, throughput
 
 
 def main() -> None:
@@ -38,6 +39,11 @@ def main() -> None:
     command = commands.add_parser("inserts", help="the cost of single-row INSERTs through a gateway")
     command.add_argument("--rows", type=int, default=10_000)
     command.set_defaults(run=lambda given: inserts.run(given.rows))
+    command = commands.add_parser("skew", help="the ranges follow a skewed load")
+    command.add_argument("--nodes", type=int, default=6, help="storage nodes")
+    command.add_argument("--rate", type=int, default=300, help="statements per second, at most")
+    command.add_argument("--load-max", type=int, default=10, help="range_load_max, in proportion to that rate")
+    command.set_defaults(run=lambda given: skew.run(given.nodes, given.rate, given.load_max))
     given = parser.parse_args()
     sys.exit(0 if given.run(given) else 1)
 
