@@ -325,6 +325,7 @@ _event_decoder = msgspec.msgpack.Decoder(Event)
 _writes_decoder = msgspec.msgpack.Decoder(list[Write])
 _sha256 = hashlib.sha256
 _fields_before_writes = attrgetter(*Event.__struct_fields__[: Event.__struct_fields__.index("writes")])
+_body_fields = attrgetter(*Event.__struct_fields__[: Event.__struct_fields__.index("writes") + 1])
 
 
 def encode_proposal(proposal: Proposal) -> bytes:
@@ -353,7 +354,7 @@ def encode_block(
             were sent in earlier fragments, or only `abandoned` ids.
     """
     buffer = bytearray(_CONCLUSION_HEADER if conclusion else _BLOCK_HEADER)
-    raw = [msgspec.Raw(data) for data in proposals]
+    raw = [*map(msgspec.Raw, proposals)]
     _encode_into(_RawBlock(leader, timestamp, raw, abandoned), buffer, ENTRY_HEADER_BYTES)
     return bytes(buffer)
 
@@ -417,6 +418,20 @@ def decode_writes(packed: bytes) -> list[Write]:
 def encode_event_body(event: Event, writes: list[Write] | msgspec.Raw) -> bytes:
     """Return the canonical encoding of an event, which the hash chain covers, given its writes or their encoding."""
     return _encode((*_fields_before_writes(event), writes))
+
+
+def chain_events(previous_hash: bytes, events: list[Event]) -> list[bytes]:
+    """Set the hashes of consecutive events, and return three items for each: its length, its hash and its body.
+
+    Hot path: this is `encode_event_body` and `chain_hash`, inlined.
+    """
+    pieces: list[bytes] = []
+    for event in events:
+        body = _encode(_body_fields(event))
+        event.previous_hash = previous_hash
+        event.hash = previous_hash = _sha256(previous_hash + body).digest()
+        pieces += (len(body).to_bytes(4, "little"), previous_hash, body)
+    return pieces
 
 
 def chain_hash(previous_hash: bytes, body: bytes) -> bytes:

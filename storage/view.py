@@ -136,8 +136,8 @@ class StorageView:
         bounds: The keys that the storage view has. A read of any other key finds nothing, so callers must check.
         derivations: The indexes that uncommitted transactions are deriving, by transaction id.
         observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
-            passed without its staged rows, and any event without writes outside the bounds. The callbacks
-            must not raise.
+            passed without its staged rows, and any event without writes outside the bounds. An event that has no
+            others may be left out. The callbacks must not raise.
 
     Raises:
         CorruptData: The directory is not a storage view, has an unknown format, lacks some of the keys, or is damaged.
@@ -277,7 +277,7 @@ class StorageView:
         """
         position, commit_ts, _ = self.frontier
         if self._format != FORMAT and not is_selected:
-            events = [self._select(event) for event in events]
+            events, is_selected = self._selected(events), True
         if events and events[0].position <= position:
             events = [event for event in events if event.position > position]
         waiting = before = self._waiting_writes
@@ -348,6 +348,26 @@ class StorageView:
         if frontier.position > self.frontier.position:
             self.frontier = frontier if frontier.format is self._format else Frontier(*frontier[:2], self._format)
             self.snapshot = frontier.commit_ts
+
+    def _selected(self, events: Sequence[Event]) -> list[Event]:
+        """Return the events as `apply` takes them with `is_selected`. The last is always among them.
+
+        Hot path: a member without tables drops nearly every event here.
+        """
+        (low, high), position, selected = self.bounds, self.frontier.position, []
+        for event in events:
+            if event.position > position + 1:
+                raise CorruptData(f"view {self.path} is at position {position} and was given event {event.position}")
+            if event.position > position and not event.more:
+                position = event.position
+            for key, _, _ in event.writes:
+                if key < high and (key >= low or key.startswith(CATALOG_PREFIX)):  # no table lies below the catalog
+                    break
+            else:
+                if not (event.more or event.part or event.catalog_changes or event is events[-1]):
+                    continue
+            selected.append(self._select(event))
+        return selected
 
     def _select(self, event: Event) -> Event:
         """Return a copy of the event with only the writes that this storage view stores."""

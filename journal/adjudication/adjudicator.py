@@ -68,6 +68,7 @@ _PROPOSAL_KINDS = frozenset(range(WriteKind.PIECE))
 _PART_KINDS = frozenset(range(len(STRENGTH)))
 _KINDS_OUTSIDE_RANGES = frozenset(map(int, (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, WriteKind.PIECE)))
 _COMMITTED = Outcome.COMMITTED
+_UNKNOWN_KIND = Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
 
 _RENEWAL_STEP_KEYS = 30_000
 
@@ -208,12 +209,15 @@ class Adjudicator:
             return Verdict(Outcome.TOO_OLD)
         if snapshot < self.known_since:
             self._recall(snapshot)
-        known = self._recent.commit_of(proposal.txid)
+        recent = self._recent
+        known = recent.commit_of(proposal.txid)
         if known is not None and known[1] > self.commit_ts - self.window_us:
             return Verdict(_COMMITTED, *known)
         if snapshot > self.commit_ts and snapshot >= commit_ts:
             return Verdict(Outcome.MALFORMED, reason="the snapshot is ahead of the journal")
-        bulk = self.is_bulk(proposal, staged)
+        writes, locks = proposal.writes, proposal.locks
+        count = len(writes) + len(locks)
+        bulk = (count if staged is None else count + staged.keys_count) > self.bulk_keys_max  # `is_bulk`, inlined
         if snapshot < self.commit_ts:
             conflict = self._conflict(proposal, snapshot, staged, bulk)
             if conflict is not None:
@@ -224,9 +228,25 @@ class Adjudicator:
             return Verdict(Outcome.MALFORMED, reason="fragments are missing")
         position = self.position + 1
         try:
-            self._remember(proposal, position, commit_ts, staged, bulk)
+            if bulk or staged is not None or count > FEW_KEYS:
+                self._remember_large(proposal, position, commit_ts, staged, bulk)
+            else:
+                for _, _, kind in writes:
+                    if kind not in _PROPOSAL_KINDS:
+                        return _UNKNOWN_KIND
+                for _, kind in locks:
+                    if kind not in _PROPOSAL_KINDS:
+                        return _UNKNOWN_KIND
+                recent.add(position, commit_ts, proposal.txid, writes, locks)
         except (IndexError, TypeError):
-            return Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
+            return _UNKNOWN_KIND
+        if (
+            proposal.catalog_changes
+            or recent.oldest_ts <= horizon
+            or recent.keys_count > self.keys_max
+            or (self._catalog_order and self._catalog_order[0][0] <= horizon)
+        ):
+            self._conclude(commit_ts, proposal.catalog_changes)
         self.position = position
         self.commit_ts = commit_ts
         return Verdict(_COMMITTED, position, commit_ts)
@@ -392,15 +412,19 @@ class Adjudicator:
     def _conflict(
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None, is_bulk: bool
     ) -> Verdict | None:
-        conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
-        if conflict is not None:
-            return conflict
+        if self._catalog_order and self._catalog_order[-1][0] > snapshot:  # Hot path: tested here to save the call.
+            conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
+            if conflict is not None:
+                return conflict
         try:
             if is_bulk:
                 return self._conflict_by_relation(proposal, snapshot, staged)
-            conflict = self._conflict_of_keys(proposal, snapshot, staged)
+            if staged is None:
+                conflict = self._conflict_by_key(proposal.writes, proposal.locks, snapshot, snapshot < self._rare_ts)
+            else:
+                conflict = self._conflict_of_keys(proposal, snapshot, staged)
         except IndexError:
-            return Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
+            return _UNKNOWN_KIND
         if conflict is None and (proposal.reads or proposal.ranges):
             conflict = self._conflict_by_read(proposal.reads, proposal.ranges, snapshot)
         return conflict
@@ -572,16 +596,16 @@ class Adjudicator:
 
     # ---- recording and pruning --------------------------------------------------------------------------------------
 
-    def _remember(
+    def _remember_large(
         self, proposal: Proposal, position: int, commit_ts: int, staged: StagedFragments | None, is_bulk: bool
     ) -> None:
         txid = proposal.txid
         if is_bulk:
             relations = self.bulk_relations(proposal, staged)
-            self._recent.add(position, _touched(commit_ts, txid, (), relations))
+            self._recent.add_large(position, _touched(commit_ts, txid, (), relations))
             self._rare_ts = commit_ts
         elif staged is None:
-            self._recent.add(position, _touched(commit_ts, txid, proposal.writes, proposal.locks))
+            self._recent.add_large(position, _touched(commit_ts, txid, proposal.writes, proposal.locks))
         else:
             # Build all records before storing the first, so that an unknown kind leaves the state unchanged.
             is_noted = staged.keys is None
@@ -594,20 +618,21 @@ class Adjudicator:
             )
             touched.extend(_touched(commit_ts, txid, (), locks, is_noted=is_noted) for locks in staged.locks())
             for each in touched:
-                self._recent.add(position, each)
+                self._recent.add_large(position, each)
             if staged.keys is not None:
                 self._large.append(_Large(commit_ts, staged.keys))
                 self._rare_ts = commit_ts
-        self._conclude(commit_ts, proposal.catalog_changes)
 
     def _remember_event(self, event: Event) -> None:
         if event.bulk:
-            touched = _touched(event.commit_ts, event.txid, (), event.relations)
+            self._recent.add_large(event.position, _touched(event.commit_ts, event.txid, (), event.relations))
             self._rare_ts = max(self._rare_ts, event.commit_ts)
+        elif len(event.writes) + len(event.locks) <= FEW_KEYS:
+            self._recent.add(event.position, event.commit_ts, event.txid, event.writes, event.locks)
         else:
             is_part = bool(event.part) or event.more
             touched = _touched(event.commit_ts, event.txid, event.writes, event.locks, has_pieces=is_part)
-        self._recent.add(event.position, touched)
+            self._recent.add_large(event.position, touched)
         if not event.part:
             self._conclude(event.commit_ts, event.catalog_changes)
 

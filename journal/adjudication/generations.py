@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from journal.adjudication.conflict_keys import STRENGTH, by_strength
+from journal.event import Lock, Write
 
 GENERATION_RECORDS = 5_450
 """Just under two thirds of a power of two, so that a dictionary with one, two or four keys per event is full."""
@@ -133,31 +134,50 @@ class Generations:
         self.young: LastAccesses = (*tables, self._young.stamps)
         self._table_of_kind = [tables[strength - 1] if strength else None for strength in STRENGTH]
 
-    def add(self, position: int, touched: Touched) -> None:
-        """Append a record of the event at `position`. Its kinds must be valid."""
-        young, keys = self._young, touched.keys
-        number = _NUMBERS[len(young.stamps)]
-        if len(keys) <= FEW_KEYS and touched.is_noted:
-            table_of_kind = self._table_of_kind
-            for place, kind in enumerate(touched.kinds):
-                table = table_of_kind[kind]
-                if table is not None:
-                    table[keys[place]] = number
-            young.keys += keys
-            young.kinds += touched.kinds
+    def add(
+        self,
+        position: int,
+        commit_ts: int,
+        txid: int,
+        writes: Sequence[Write],
+        locks: Sequence[Lock],
+        large: Touched | None = None,
+    ) -> None:
+        """Append a record of the event at `position`: up to `FEW_KEYS` writes and locks, or else `large`.
+
+        The kinds must be valid.
+        """
+        young, table_of_kind = self._young, self._table_of_kind
+        keys, kinds, number = young.keys, young.kinds, _NUMBERS[len(young.stamps)]
+        for key, _, kind in writes:
+            keys.append(key)
+            kinds.append(kind)
+            if (table := table_of_kind[kind]) is not None:
+                table[key] = number
+        for key, kind in locks:
+            keys.append(key)
+            kinds.append(kind)
+            if (table := table_of_kind[kind]) is not None:
+                table[key] = number
+        if large is None:
+            count = len(writes) + len(locks)
         else:
-            for strength, chosen in by_strength(keys, touched.kinds) if touched.is_checked and touched.is_noted else ():
+            for strength, chosen in by_strength(large.keys, large.kinds) if large.is_checked and large.is_noted else ():
                 young.tables[strength - 1].update(dict.fromkeys(chosen, number))
-            young.large[number] = touched
-        young.ends.append(len(young.keys))
-        young.stamps.append(touched.commit_ts)
-        young.txids.append(touched.txid)
-        self._young_txids.add(touched.txid)
+            young.large[number], count = large, len(large.keys)
+        young.ends.append(len(keys))
+        young.stamps.append(commit_ts)
+        young.txids.append(txid)
+        self._young_txids.add(txid)
         young.position = position
-        young.keys_count += len(keys)
-        self.keys_count += len(keys)
+        young.keys_count += count
+        self.keys_count += count
         if number >= GENERATION_RECORDS or young.keys_count >= GENERATION_KEYS:
             self._seal()
+
+    def add_large(self, position: int, touched: Touched) -> None:
+        """Append a record of any size, without copying its keys. Its kinds must be valid."""
+        self.add(position, touched.commit_ts, touched.txid, (), (), touched)
 
     def _seal(self) -> None:
         young = self._young

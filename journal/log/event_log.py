@@ -47,6 +47,7 @@ from journal.event import (
     GENESIS_HASH,
     Event,
     EventHead,
+    chain_events,
     chain_hash,
     decode_event,
     decode_event_head,
@@ -253,19 +254,13 @@ class EventLog:
 
     def append(self, raft_index: int, events: list[Event]) -> None:
         """Append the events of one Raft entry and set their hashes. They are durable only after `fsync`."""
-        previous = self.hash
-        pieces: list[bytes] = []
-        for event in events:
-            body = encode_event_body(event, event.writes)
-            event.previous_hash = previous
-            event.hash = previous = chain_hash(previous, body)
-            pieces += (len(body).to_bytes(4, "little"), previous, body)
+        pieces = chain_events(self.hash, events)
         first, last = events[0], events[-1]
         if first.position != self.position + 1 or last.position != self.position + len(events) or self._open_part:
             raise NodeFatal(f"event log: position {first.position} does not follow {self.position}")
         lsn = self._lsn + self._lsn_offset
         self._write(KIND_EVENTS, raft_index, first.position, first.commit_ts, b"".join(pieces))
-        self.hash = self._part_hash = previous
+        self.hash = self._part_hash = last.hash
         self.position = last.position
         self.commit_ts = last.commit_ts
         self.raft_index = raft_index

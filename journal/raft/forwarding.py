@@ -211,7 +211,7 @@ class Refusals:
     """The leader's side of forwarding: notifies followers of proposals that were not ordered.
 
     Args:
-        decided: Called with the verdict of every forwarded proposal that was not rejected.
+        decided: Called with the verdict of every forwarded proposal that was ordered and has not committed.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, post: Post, decided: Callback) -> None:
@@ -220,16 +220,12 @@ class Refusals:
         self._decided = decided
         self._refused: dict[tuple[str, int, str], list[int]] = {}
 
-    def callback_for(self, name: str, txid: int) -> Callback:
-        """Return a verdict callback for a transaction forwarded by the peer `name`. It sends back only rejections."""
-
-        def answer(verdict: Verdict) -> None:
-            if verdict.outcome in REFUSALS:
-                self.refuse(name, txid, verdict)
-            else:
-                self._decided(verdict)
-
-        return answer
+    def answer(self, name: str, txid: int, verdict: Verdict) -> None:
+        """Take the verdict of a transaction that the peer `name` has forwarded. Only a rejection is sent back."""
+        if verdict.outcome in REFUSALS:
+            self.refuse(name, txid, verdict)
+        elif verdict.outcome:
+            self._decided(verdict)
 
     def refuse(self, name: str, txid: int, verdict: Verdict) -> None:
         """Queue a rejection for the peer `name`. Rejections from one event loop iteration are sent together."""

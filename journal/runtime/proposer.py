@@ -4,7 +4,7 @@
                  └─ no ─▶ Forwarder ─▶ the leader's `on_forward` ─▶ its ProposalQueue
                larger than an entry ─▶ LargeTransaction ─▶ fragments, then the proposal, by either route
 
-Hot path: `propose` runs once per transaction.
+Hot path: `propose` and the loop of `on_forward` run once per transaction.
 """
 
 from __future__ import annotations
@@ -106,23 +106,27 @@ class Proposer:
 
     def on_forward(self, name: str, message: Forward) -> None:
         """Queue the items that a peer has forwarded, and reject those that this node cannot order."""
-        queue = self._queue
-        for txid, is_proposal, data in ((each.txid, each.is_proposal, each.data) for each in message.parcels):
-            refusal = self._refusal()
-            if message.term != self._consensus.raftCurrentTerm:
-                refusal = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
-            if refusal is None:
-                try:
-                    proposal = unpack(txid, is_proposal, data)
-                except ValueError as error:
-                    logger.error("%s forwarded an invalid proposal or entry: %s", name, error)
-                    refusal = Verdict(Outcome.NOT_LEADER, reason=str(error))
-                else:
-                    if self._contended and proposal is not None:
-                        queue.fairness.forwarded(proposal)
-                    queue.add(Waiting(data, proposal, self._refusals.callback_for(name, txid), name))
+        queue, refusals, refusal = self._queue, self._refusals, self._refusal()
+        if message.term != self._consensus.raftCurrentTerm:
+            refusal = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
+        waiting, settings, answer = queue.waiting, self._settings, refusals.answer
+        count_max, bytes_max = settings.waiting_proposals_max, settings.waiting_bytes_max
+        for parcel in message.parcels:
+            txid, data = parcel.txid, parcel.data
             if refusal is not None:
-                self._refusals.refuse(name, txid, refusal)
+                refusals.refuse(name, txid, refusal)
+                continue
+            try:
+                proposal = unpack(txid, parcel.is_proposal, data)
+            except ValueError as error:
+                logger.error("%s forwarded an invalid proposal or entry: %s", name, error)
+                refusals.refuse(name, txid, Verdict(Outcome.NOT_LEADER, reason=str(error)))
+                continue
+            if self._contended and proposal is not None:
+                queue.fairness.forwarded(proposal)
+            queue.add(Waiting(data, proposal, partial(answer, name, txid), name))
+            if len(waiting) >= count_max or queue.bytes_count >= bytes_max:
+                refusal = self._refusal()
         self._wake()
 
     def horizon(self, tick_seconds: float) -> float:

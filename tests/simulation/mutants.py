@@ -158,9 +158,9 @@ def _true(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _forget_shares(original: Callable[..., Any]) -> Callable[..., Any]:
-    def add(self: Any, position: int, touched: Any) -> None:
+    def add(self: Any, *arguments: Any) -> None:
         shares = self.young[0]
-        original(self, position, touched)
+        original(self, *arguments)
         shares.clear()
 
     return add

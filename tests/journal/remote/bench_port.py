@@ -22,6 +22,7 @@ from pathlib import Path
 import msgspec
 import uvloop
 
+from deploy.node.process import tune_garbage_collection
 from journal.adjudication.adjudicator import Adjudicator
 from journal.configuration import Peer
 from journal.event import Event, Proposal, Verdict
@@ -65,6 +66,7 @@ async def member(name: str, directory: str, peers: list[Peer]) -> None:
 
     endpoint.serve(CPU, lambda channel, _, reply: reply(time.process_time()))
     endpoint.serve(PROFILE, on_profile)
+    tune_garbage_collection()
     await replica.lifetime.failed
 
 
