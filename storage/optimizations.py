@@ -157,6 +157,11 @@ class Switches:
             in SERIALIZABLE.
         row_counts: count(*) of a whole table uses its maintained row count. The count is that of the snapshot; the
             transaction has no writes and is not SERIALIZABLE.
+        feed_shares: a storage node receives only the writes of its ranges, and a stateless gateway only keys and the
+            values that are short or often written. A node reads again from its frontier when it needs more; a gateway
+            has no open change stream, and fetches a missing value from a storage node.
+        feed_relays: gateways and storage nodes pass the journal's events on to others. The member has more than eight
+            followers of their kind in their region; a follower returns to the member when its relay is late.
         literal_lifting: statements that differ only in literals share a plan. A literal that the plan depends on is
             part of the cache key.
         list_lifting: statements that differ only in the length of an IN list share a plan, in which the list is an
@@ -280,6 +285,8 @@ class Switches:
     tombstone_skip: bool = True
     row_hints: bool = True
     row_counts: bool = True
+    feed_shares: bool = True
+    feed_relays: bool = True
 
     # Sessions
     literal_lifting: bool = True

@@ -20,6 +20,8 @@ from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
 from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
+from journal.remote.shares import EVERYTHING, KEYS
+from storage.optimizations import ENABLED
 from storage.ranges.gateway_view import GatewayView
 from storage.ranges.remote_log import RemoteEventLog
 from storage.view import Seed, StorageView
@@ -46,7 +48,9 @@ class GatewayClient(Client):
 
     async def _follow(self) -> None:
         client, view, context = self.client, self.view, self.context
-        client.subscribe(self.remote.apply, view.frontier.position, commit_ts=view.frontier.commit_ts, rows=False)
+        (position, commit_ts, _), address = view.frontier, self.address if ENABLED.feed_relays else None
+        client.want(KEYS if ENABLED.feed_shares else EVERYTHING)
+        client.subscribe(self.remote.apply, position, commit_ts=commit_ts, rows=False, address=address)
         self.log = RemoteEventLog(client)
         self.lease = NodeLease(
             view, client, context.environment.clock, self.name, self.address, self.config.node.region

@@ -1,10 +1,11 @@
 """The journal as seen by a gateway or storage node that is not a member of it.
 
-| component  | state                                               | module                    |
-| ---------- | --------------------------------------------------- | ------------------------- |
-| `Links`    | a channel to each member; which of them is current  | `journal.remote.links`    |
-| `Follower` | the place in the journal; callers that wait for it  | `journal.remote.follower` |
-| `Commits`  | proposals and fragments without a verdict           | `journal.remote.commits`  |
+| component    | state                                              | module                    |
+| ------------ | -------------------------------------------------- | ------------------------- |
+| `Links`      | a channel to each member; which of them is current | `journal.remote.links`    |
+| `Follower`   | the place in the journal; callers that wait for it | `journal.remote.follower` |
+| `RelayLinks` | the channels on which the feed is relayed          | `journal.remote.relays`   |
+| `Commits`    | proposals and fragments without a verdict          | `journal.remote.commits`  |
 
 `JournalClient` connects them, and adds barriers. Its methods have the meaning of those of
 `journal.runtime.replica.Replica`. The member's side is `journal.remote.port`.
@@ -24,7 +25,7 @@ from journal.callbacks import result_of
 from journal.clock import HybridClock
 from journal.configuration import Peer
 from journal.errors import BorealError
-from journal.event import Event, Outcome, Proposal, Verdict
+from journal.event import Event, Outcome, Proposal, Verdict, decode_proposal
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.remote import messages
@@ -34,6 +35,7 @@ from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Confirmed, Status
+from journal.remote.shares import EVERYTHING, Interest
 from journal.runtime.lifecycle import Lifetime
 
 PREDICTED_US = 60_000_000
@@ -121,6 +123,7 @@ class JournalClient:
         logger.info("using the journal member %s", channel.name)
         if former is not None:
             former.send(messages.UNFOLLOW, 0)
+        self._follower.relays.detach()
         self._follower.resume()
         for callback in self.on_connected:
             self.lifetime.loop.call_soon(callback, channel)
@@ -193,6 +196,7 @@ class JournalClient:
         *,
         commit_ts: int | None = None,
         rows: bool = True,
+        address: Peer | None = None,
     ) -> None:
         """Call `subscriber(events)` for every batch of committed events, in order, as `Replica.subscribe` does.
 
@@ -204,6 +208,7 @@ class JournalClient:
             commit_ts: The commit timestamp of `after`. The client fails if the journal has another one there.
             rows: False if the subscriber does not need the table rows of large events. It must then take each table
                 write in such an event for a change to the whole relation (`journal.remote.feed_server.summarize`).
+            address: Where `endpoint` listens. With it, the member may make this node a relay, or name one to it.
         """
         if after is None:
             after, commit_ts = self.status.position, self.status.commit_ts
@@ -214,13 +219,31 @@ class JournalClient:
             self._commits.adjudicator = self.adjudicator
             subscriber = partial(self._restore, subscriber)
         early = early if rows and not self._predicts else None
-        self._follower.subscribe(subscriber, after, commit_ts, early, has_rows=rows)
+        self._follower.subscribe(subscriber, after, commit_ts, early, address, has_rows=rows)
+
+    def want(self, interest: Interest) -> None:
+        """Say what the subscriber needs of the events that it is given after this call. It may be given more.
+
+        The default is everything. With ranges, a batch lacks the events that have no writes for the subscriber, except
+        its last, and rows that have been staged lack the new ranges until `restage`. A client that predicts conflicts
+        needs all keys, and receives the values of its own small transactions in any case.
+        """
+        if self._predicts and interest.ranges is not None:
+            raise ValueError("a client that predicts conflicts needs all keys")
+        self._follower.want(interest)
 
     def observe(self, observer: Subscriber | None) -> None:
-        """Call `observer` with each batch right after the subscriber, except for events published from staged rows."""
-        self._follower.observer = observer
+        """Call `observer` with each batch right after the subscriber, except for events published from staged rows.
+
+        While there is an observer, small events have all their writes and values.
+        """
+        self._follower.observe(observer)
 
     def _restore(self, subscriber: Subscriber, events: list[Event]) -> None:
+        if (proposed := self._commits.proposed) and not self._follower.interest.has_values:
+            for event in events:
+                if event.txid in proposed and not (event.more or event.part):
+                    event.writes = decode_proposal(proposed[event.txid]).writes
         self.adjudicator.restore(events)  # first, because the subscriber hands out the new snapshot
         subscriber(events)
 
@@ -247,8 +270,8 @@ class JournalClient:
         """Unstage all rows that `early` has been given, and stage them again from each transaction's beginning."""
         self._follower.restage()
 
-    def events(self, after: int) -> AsyncIterator[list[Event]]:
-        """Yield the events after a position with all their rows, in batches as a subscriber receives them.
+    def events(self, after: int, interest: Interest = EVERYTHING) -> AsyncIterator[list[Event]]:
+        """Yield the events after a position, in batches as a subscriber with that interest receives them.
 
         The iteration never passes `frontier`, and ends when it is there and no large event is partly delivered. A
         caller that does not await in between can therefore continue with the subscriber's next batch. Without a
@@ -258,7 +281,7 @@ class JournalClient:
             EventsUnavailable: No member has the next event any more. The client keeps running.
             ConnectionError: No member could be reached for ten seconds.
         """
-        return self._follower.events(after)
+        return self._follower.events(after, interest)
 
     async def commit_ts(self, position: int) -> int | None:
         """Return the commit timestamp of an event, or None if the journal has not reached that position.

@@ -82,6 +82,7 @@ class Commits:
     Attributes:
         adjudicator: Rechecks large and old transactions, if the client has one.
         undecided: The number of requests without a verdict, by transaction id.
+        proposed: The encoded proposals among them, by transaction id.
     """
 
     def __init__(self, lifetime: Lifetime, links: Links, follower: Follower, clock: HybridClock) -> None:
@@ -90,6 +91,7 @@ class Commits:
         self.clock = clock
         self.adjudicator: Adjudicator | None = None
         self.undecided: dict[int, int] = {}
+        self.proposed: dict[int, bytes] = {}
         self.bytes_count = 0
         self._follower = follower
 
@@ -126,6 +128,8 @@ class Commits:
         """Send an encoded PROPOSE or STAGE request until it has a verdict."""
         self.undecided[txid] = self.undecided.get(txid, 0) + 1
         self.bytes_count += len(data)
+        if kind is messages.PROPOSE:
+            self.proposed[txid] = data
         self._send(_Request(kind, txid, msgspec.Raw(data), callback))
 
     def _send(self, request: _Request) -> None:
@@ -173,6 +177,8 @@ class Commits:
         self.bytes_count -= len(request.data)
         if (count := self.undecided.pop(request.txid)) > 1:
             self.undecided[request.txid] = count - 1
+        else:
+            self.proposed.pop(request.txid, None)
         self._call(request.callback, verdict)
 
     def _call(self, callback: Callback, verdict: Verdict) -> None:

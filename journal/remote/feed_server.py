@@ -1,16 +1,17 @@
 """A member's side of the feed: sends committed events to clients that are not members.
 
     behind    client ── READ ──▶ a page of the event log, as background work; the last page makes the client a follower
-    follower  each batch is encoded once and pushed to all followers
+    follower  each batch is divided into shares (`journal.remote.shares`) and pushed (`journal.remote.relays`)
 
 The member keeps no queue for a follower. One that does not read its messages stops being a follower, notices the gap
 from the position in the next reply, and reads pages again.
 
-**Large transactions.** A follower that stores rows fetches their fragments one at a time while they are undecided, and
-at the commit receives only the event's last part. Any other follower receives a summary of each part, which is made
-when the fragment arrives. A follower that lacks many fragments reads the missing parts from the event log.
+**Large transactions.** A follower that stores rows fetches its share of their fragments one at a time while they are
+undecided, and at the commit receives only the event's last part. Any other follower receives a summary of each part,
+which is made when the fragment arrives. A follower that lacks many fragments reads the missing parts from the event
+log. None of this passes through relays.
 
-Hot path: `published` runs once per batch while there are followers. Measured by tests/journal/remote/bench_port.py.
+Hot path: `published` runs once per batch while there are followers. Measured by tests/journal/remote/bench_feed.py.
 """
 
 from __future__ import annotations
@@ -41,13 +42,12 @@ from journal.reads.barriers import ReadCallback
 from journal.remote import messages
 from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, encode
 from journal.remote.messages import Page, Publish, Read, Staged
+from journal.remote.relays import RESPONSIVE_SECONDS, UNSENT_BYTES_MAX, RelayTrees, deliver
+from journal.remote.shares import EVERYTHING, Divider, HotKeys
 from journal.runtime.replica import Replica
 
 PAGE_BYTES = 256 << 10
 """A page ends with the record that brings it to this size."""
-
-UNSENT_BYTES_MAX = 8 << 20
-"""A follower with this much unsent data receives no more events until it asks for them."""
 
 READS_MAX = 64
 """Limit on the unanswered reads of one channel, and on its remembered places in the event log."""
@@ -55,7 +55,6 @@ READS_MAX = 64
 _LACKING_MAX = 8
 """A follower that lacks at most this many fragments at the commit receives them with it."""
 
-_RESPONSIVE_SECONDS = 0.75
 _RETRY_SECONDS = 0.005
 
 
@@ -96,6 +95,8 @@ class _Reader:
     """The state of one channel that reads events.
 
     Attributes:
+        share: The name of a follower's share, or None if it accepts no deliveries.
+        following: Its last request to follow. An earlier one, with another interest, may be answered after it.
         places: Where in the event log to continue, by (position, part). A search would start at the event's first part.
         fragments: The number of fragments that the client has of each transaction. None if it does not fetch them.
         wants_fragment: Replies to its open FRAGMENT request.
@@ -103,6 +104,8 @@ class _Reader:
 
     def __init__(self) -> None:
         self.has_rows = True
+        self.share: int | None = None
+        self.following: Read | None = None
         self.reads_count = 0
         self.places: dict[tuple[int, int], RecordBoundary] = {}
         self.fragments: dict[int, int] | None = None
@@ -117,7 +120,8 @@ class FeedServer:
         confirm: Calls back once the replica has every commit that has been acknowledged anywhere.
 
     Attributes:
-        followers: The channels to which new events are pushed.
+        followers: The channels that have been sent every event, or have it on its way.
+        trees: Those that accept deliveries, including any that are reading pages again.
     """
 
     def __init__(self, replica: Replica, endpoint: Endpoint, confirm: Callable[[ReadCallback], None]) -> None:
@@ -128,6 +132,8 @@ class FeedServer:
         self._confirm = confirm
         self._readers: dict[Channel, _Reader] = {}
         self.followers: dict[Channel, _Reader] = {}
+        self.trees = RelayTrees(self._lifetime.loop)
+        self._undivided: dict[Channel, None] = {}  # the followers that accept no deliveries
         endpoint.serve(messages.COMMIT_TS, self._on_commit_ts)
         endpoint.serve(messages.READ, self._on_read)
         endpoint.serve(messages.UNFOLLOW, lambda channel, _, reply: self._unfollow(channel))
@@ -140,16 +146,23 @@ class FeedServer:
         return self._readers[channel]
 
     def _unfollow(self, channel: Channel) -> None:
+        self.trees.remove(channel)
+        self._suspend(channel)
+
+    def _suspend(self, channel: Channel) -> None:
         self.followers.pop(channel, None)
-        reader = self._readers.get(channel)
-        if reader is not None and reader.wants_fragment is not None:
-            reader.wants_fragment(None)
-            reader.wants_fragment = reader.fragments = None
-        if not self.followers:
+        self._undivided.pop(channel, None)
+        if (reader := self._readers.get(channel)) is not None:
+            reader.following = None
+            if reader.wants_fragment is not None:
+                reader.wants_fragment(None)
+                reader.wants_fragment = reader.fragments = None
+        if not (self.followers or self.trees.places):
             self._machine.relay = None
 
     def heard(self, channel: Channel) -> None:
         """Record that a client is responsive, and tell it of large transactions that have ended."""
+        self.trees.heard(channel)
         if (reader := self.followers.get(channel)) is not None:
             reader.heard_at = self._lifetime.loop.time()
             self._offer(reader)
@@ -158,7 +171,13 @@ class FeedServer:
 
     def published(self, events: list[Event]) -> None:
         """Push a batch of small events to all followers."""
-        self._push([*self.followers], messages.EVENTS, events)
+        divider, routes = self.trees.plan()
+        shares, after = divider.divide(events), events[0].position - 1
+        for channel, route in routes:
+            if not deliver(channel, route, after, shares):
+                self._unfollow(channel)
+        if self._undivided:
+            self._push([*self._undivided], messages.EVENTS, events)
 
     def staged(self, transaction: StagedTransaction, fragment: Fragment) -> None:
         """Offer a fragment to the followers that store rows, and summarize it for the others."""
@@ -173,20 +192,25 @@ class FeedServer:
 
     def concluded(self, transaction: StagedTransaction, last: Event, summarized: Iterator[Part] | None) -> None:
         """Push a large event: its summarized parts if they are available and wanted, and otherwise its last part."""
-        by_lacking: dict[int, list[Channel]] = {}
+        alike: dict[tuple[int, int | None], list[Channel]] = {}
         summarized_for = []
         for channel, each in self.followers.items():
             lacking = 0 if each.fragments is None else last.part - each.fragments.get(last.txid, 0)
             if summarized is not None and not each.has_rows:
                 summarized_for.append(channel)
             else:
-                by_lacking.setdefault(lacking if 0 < lacking <= _LACKING_MAX else 0, []).append(channel)
+                alike.setdefault((lacking if 0 < lacking <= _LACKING_MAX else 0, each.share), []).append(channel)
         if summarized is not None and summarized_for:
             parts = [msgspec.structs.replace(event, writes=msgspec.Raw(packed)) for event, packed in summarized]
             self._push(summarized_for, messages.EVENTS, parts)
-        for lacking, channels in by_lacking.items():
-            indices = transaction.indices[last.part - lacking :]
-            self._push(channels, messages.PUBLISH, Publish(last, [*map(self._replica.packed_writes, indices)]))
+        for (lacking, share), channels in alike.items():
+            fragments = [self._fragment(index, share) for index in transaction.indices[last.part - lacking :]]
+            own = last if share is None else self.trees.plan()[0].part(last, share)
+            self._push(channels, messages.PUBLISH, Publish(own, fragments))
+
+    def _fragment(self, index: int, share: int | None) -> bytes:
+        load = self._replica.packed_writes
+        return load(index) if share is None else self.trees.plan()[0].fragment(index, load, share)
 
     def _push(self, channels: list[Channel], kind: Kind[Body, None], body: Body) -> None:
         encoded = msgspec.Raw(encode(body))
@@ -200,7 +224,7 @@ class FeedServer:
 
     def is_fetched(self, txid: int, fragments_count: int) -> bool:
         """Check whether every responsive follower that stages rows has this many fragments of a transaction."""
-        since = self._lifetime.loop.time() - _RESPONSIVE_SECONDS
+        since = self._lifetime.loop.time() - RESPONSIVE_SECONDS
         return all(
             each.fragments is None or each.heard_at < since or each.fragments.get(txid, 0) >= fragments_count
             for each in self.followers.values()
@@ -229,7 +253,7 @@ class FeedServer:
         ]
         if lacking:
             index, txid = min(lacking)
-            news.fragment = txid, has.get(txid, 0), self._replica.packed_writes(index)
+            news.fragment = txid, has.get(txid, 0), self._fragment(index, reader.share)
         if lacking or news.ended:
             reader.wants_fragment = None
             reply(news)
@@ -288,15 +312,21 @@ class FeedServer:
 
         def read() -> None:
             page = self._page(reader, request)
-            if page.is_last and request.follows:
-                reader.has_rows = request.has_rows
+            if page.is_last and request.follows and reader.following is request:
+                reader.has_rows, reader.share = request.has_rows, request.interest and request.interest.share
                 self.followers[channel] = reader
+                if request.interest is None:
+                    self._undivided[channel] = None
+                else:
+                    self.trees.add(channel, request.interest, request.address)
                 self._machine.relay = self
                 self._replica.applier.mark_active()
             reply(page)
 
         if request.follows:
-            self._unfollow(channel)
+            self._suspend(channel)
+            reader.following = request
+            self.trees.check_relay(channel, request.relay)
         if request.position > self._machine.frontier.position:
             read()
         else:
@@ -305,16 +335,26 @@ class FeedServer:
     def _page(self, reader: _Reader, request: Read) -> Page:
         position, part, log = request.position, request.part, self._events
         found: list[msgspec.Raw | Event] = []
-        is_last, size = position >= log.first_position, 0
+        is_last, size, interest = position >= log.first_position, 0, request.interest or EVERYTHING
+        divider = Divider({interest.share: interest}, HotKeys())
         if is_last and position <= self._machine.frontier.position:
             for each in log.records(position, reader.places.pop((position, part), None), read_bytes=PAGE_BYTES):
                 record = each.record
                 bodies = [body for _, body in bodies_of("the event log", record)]
                 if record.kind == KIND_EVENTS:
-                    found += map(msgspec.Raw, bodies[position - record.term :])
+                    bodies = bodies[position - record.term :]
+                    if interest == EVERYTHING:
+                        found += map(msgspec.Raw, bodies)
+                    else:
+                        found += divider.select([decode_event(body, b"", b"") for body in bodies], interest.share)
                     position, part = each.last + 1, 0
                 elif _decode_part_head(bodies[0]).part == part:
-                    found.append(msgspec.Raw(bodies[0]) if request.has_rows else _summarized(bodies[0]))
+                    if not request.has_rows:
+                        found.append(_summarized(bodies[0]))
+                    elif interest.ranges is None:
+                        found.append(msgspec.Raw(bodies[0]))
+                    else:
+                        found.append(divider.part(decode_event(bodies[0], b"", b""), interest.share))
                     position, part = (position + 1, 0) if each.is_complete else (position, part + 1)
                 size += len(record.payload)
                 if size >= PAGE_BYTES and position <= log.position:

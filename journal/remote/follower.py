@@ -6,37 +6,55 @@ The place in the journal is (position, part), so the feed resumes exactly, also 
 member names its frontier. Messages arrive in order, so a live follower that is behind that frontier has missed events.
 `journal.remote.feed_server` is the other side.
 
-Hot path: `_on_events` runs once per batch. Measured by tests/journal/remote/bench_port.py.
+**With a relay** (`journal.remote.relays`), small events and the member's own messages can overtake each other. A
+message that comes too early waits for its turn. If a position that the member has named does not arrive within
+`RELAY_SECONDS`, the follower leaves the relay and reads pages.
+
+**The interest** (`journal.remote.shares`) includes what the subscriber, the observer and each running `events` need.
+When it widens, the follower drops everything that is under way and reads again from its frontier, so no later event is
+delivered with the former interest. It is narrowed only after a while.
+
+Hot path: `_on_delivery` runs once per batch. Measured by tests/journal/remote/bench_feed.py.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from bisect import insort
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from functools import partial
+from functools import partial, reduce
 from itertools import groupby
-
-import msgspec
+from operator import itemgetter
 
 from journal.adjudication.early_apply import PAUSE_SECONDS, EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
+from journal.configuration import Peer
 from journal.errors import NodeFatal
-from journal.event import Event, Write, decode_writes
+from journal.event import NO_PROVENANCE, Event, Write, decode_writes
 from journal.remote import messages
 from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.remote.links import TICK_SECONDS, Links
-from journal.remote.messages import Page, Publish, Read, Staged, Status
+from journal.remote.messages import Delivery, Page, Publish, Read, Staged, Status
+from journal.remote.relays import RelayLinks
+from journal.remote.shares import EVERYTHING, Interest, decode_events, events_in
 from journal.runtime.lifecycle import Lifetime
 
 STALLED_SECONDS_MAX = 10.0
 """Callers stop waiting for a position when the feed has made no progress for this long."""
 
+RELAY_SECONDS = 0.1
+"""How long a follower waits for events from its relay once it knows that the member has them."""
+
+NARROW_TICKS = 25
+"""For how many ticks the interest stays wider than necessary. A change of it stalls the feed for two round trips."""
+
+EARLY_MAX = 512
+"""Limit on the messages that wait for their turn. At the limit, the follower reads pages instead."""
+
 _RETRY_SECONDS = 0.05
 _RECENT_BATCHES_MAX = 256
-
-_decode_events = msgspec.msgpack.Decoder(list[Event]).decode
 
 Reached = Callable[[bool], None]
 """Receives True once the subscriber has a position, or False if the wait has ended without it."""
@@ -55,12 +73,21 @@ def _batches(events: list[Event]) -> list[list[Event]]:
     return [[*run] for _, run in groupby(events, lambda each: (each.part or each.more) and (each.position, each.part))]
 
 
+def _up_to(frontier: Frontier, events: list[Event]) -> list[Event]:
+    """Return the small events up to a frontier, with an empty one there if the share has left it out."""
+    events = [each for each in events if each.position <= frontier.position]
+    if not events or events[-1].position < frontier.position:
+        events.append(Event(*frontier, 0, NO_PROVENANCE, [], [], 0, False, [], False, []))
+    return events
+
+
 class Follower:
     """Delivers the journal's events to one subscriber.
 
     Attributes:
         frontier: The last event that the subscriber has completely.
         closed_us: The subscriber has every event up to this timestamp.
+        interest: What the follower asks its member for.
     """
 
     def __init__(self, endpoint: Endpoint, lifetime: Lifetime, links: Links) -> None:
@@ -69,7 +96,13 @@ class Follower:
         self.frontier = Frontier(0, 0)
         self.closed_us = 0
         self._subscriber: Subscriber | None = None
-        self.observer: Subscriber | None = None
+        self._observer: Subscriber | None = None
+        self._wanted = self.interest = EVERYTHING  # the first is the subscriber's
+        self._wide_ticks = 0
+        self._address: Peer | None = None
+        self.relays = RelayLinks(endpoint, lifetime, self._leave_relay)
+        self._early: list[tuple[int, Callable[[], None]]] = []  # (position, what to do once the subscriber has it)
+        self._awaited = 0  # the highest position that is expected from the relay, or 0 if no timer runs
         self._has_rows = True
         self._is_unchecked = False  # whether the commit timestamp of the frontier is unknown
         self._part = 0  # the next part of the event after the frontier
@@ -82,17 +115,27 @@ class Follower:
         self._is_fetching = False
         self._waiters: list[tuple[int, float, Reached]] = []
         self._stalled: tuple[object, int] = None, 0  # (a place in the journal, ticks spent there)
-        self._recent: dict[object, deque[list[Event]]] = {}  # the latest batches, for each running `events`
+        # For each running `events`: its interest, and the latest batches, each with the position before it.
+        self._recent: dict[object, tuple[Interest, deque[tuple[int, list[Event]]]]] = {}
+        endpoint.serve(messages.DELIVERY, self._on_delivery)
         endpoint.serve(messages.EVENTS, self._on_events)
         endpoint.serve(messages.PUBLISH, self._on_publish)
 
     def subscribe(
-        self, subscriber: Subscriber, after: int, commit_ts: int | None, early: EarlyView | None, *, has_rows: bool
+        self,
+        subscriber: Subscriber,
+        after: int,
+        commit_ts: int | None,
+        early: EarlyView | None,
+        address: Peer | None,
+        *,
+        has_rows: bool,
     ) -> None:
         """Start the feed. See `JournalClient.subscribe`."""
         if self._subscriber is not None:
             raise RuntimeError("a journal client has only one subscriber")
-        self._subscriber, self._has_rows = subscriber, has_rows
+        self._subscriber, self._has_rows, self._address = subscriber, has_rows, address
+        self.interest = self._needed()
         self.frontier, self._is_unchecked = Frontier(after, commit_ts or 0), commit_ts is None
         self._links.wanted = lambda: self.frontier.position + 1
         if early is not None:
@@ -110,6 +153,37 @@ class Follower:
         channel = self._links.channel
         return channel if self._links.is_ready and (channel is self._checked or self._subscriber is None) else None
 
+    # ---- the interest -----------------------------------------------------------------------------------------------
+
+    def want(self, interest: Interest) -> None:
+        """Set what the subscriber needs of the events after the frontier. See `JournalClient.want`."""
+        self._wanted = interest
+        self._widen()
+
+    def observe(self, observer: Subscriber | None) -> None:
+        """Set the callback that receives the later batches with all their writes. See `JournalClient.observe`."""
+        self._observer = observer
+        self._widen()
+
+    def _needed(self) -> Interest:
+        if self._observer is not None:
+            return EVERYTHING
+        return reduce(Interest.__or__, [interest for interest, _ in self._recent.values()], self._wanted)
+
+    def _widen(self) -> None:
+        needed = self._needed()
+        if self._subscriber is not None and needed | self.interest != self.interest:
+            self.interest, self._wide_ticks = needed, 0
+            self._resume_later(0)  # not now, because the subscriber may be in the middle of a batch
+
+    def _narrow(self) -> None:
+        self._wide_ticks += 1
+        if self._wide_ticks >= NARROW_TICKS and self._live is not None:
+            self._wide_ticks = 0
+            if (needed := self._needed()) != self.interest:
+                self.interest = needed
+                self._read(self._live)
+
     # ---- catching up ------------------------------------------------------------------------------------------------
 
     def resume(self) -> None:
@@ -122,7 +196,7 @@ class Follower:
 
     def _next_round(self) -> None:
         self._round += 1
-        self._live, self._is_fetching = None, False
+        self._live, self._is_fetching, self._early, self._awaited = None, False, [], 0
 
     def _request(
         self, channel: Channel, kind: Kind[Body, Result], body: Body, done: Callable[[Channel, Result], None]
@@ -141,10 +215,10 @@ class Follower:
 
         channel.request(kind, body, replied)
 
-    def _resume_later(self) -> None:
+    def _resume_later(self, seconds: float = _RETRY_SECONDS) -> None:
         self._next_round()
         began = self._round
-        self._lifetime.later(_RETRY_SECONDS, lambda: self.resume() if began == self._round else None)
+        self._lifetime.later(seconds, lambda: self.resume() if began == self._round else None)
 
     def _on_commit_ts(self, channel: Channel, commit_ts: int) -> None:
         if commit_ts == messages.REMOVED:
@@ -165,7 +239,10 @@ class Follower:
 
     def _read(self, channel: Channel) -> None:
         self._next_round()
-        request = Read(self.frontier.position + 1, self._part, self._has_rows, follows=True)
+        relay = "" if self.relays.relay is None else self.relays.relay.name
+        request = Read(
+            self.frontier.position + 1, self._part, self._has_rows, True, self.interest, self._address, relay
+        )
         self._request(channel, messages.READ, request, self._on_page)
 
     def _on_page(self, channel: Channel, page: Page) -> None:
@@ -173,7 +250,7 @@ class Follower:
         if page.first_position > self.frontier.position + 1:
             self._on_commit_ts(channel, messages.REMOVED)
             return
-        for events in _batches(_decode_events(page.events)):
+        for events in _batches(decode_events(page.events)):
             if began == self._round:
                 self._take(events)
         if began != self._round:
@@ -181,6 +258,7 @@ class Follower:
         if page.is_last:
             self._live = channel
             self._fetch()
+            self._take_turns()
         else:
             self._read(channel)
 
@@ -197,41 +275,98 @@ class Follower:
                 self.closed_us = closed_us
             return True
         if channel is self._live and channel is not None:
-            self._read(channel)
+            if closed_us > self.closed_us:
+                self._in_turn(position, partial(self._close, closed_us))
+            else:
+                self._miss(position)
         return False
+
+    def _close(self, closed_us: int) -> None:
+        self.closed_us = max(self.closed_us, closed_us)
+
+    # ---- messages that overtake each other --------------------------------------------------------------------------
+
+    def _in_turn(self, position: int, action: Callable[[], None]) -> None:
+        """Run `action` as soon as the follower is live and has `position`, unless it reads another page first."""
+        insort(self._early, (position, action), key=itemgetter(0))
+        if len(self._early) <= EARLY_MAX:
+            self._take_turns()
+        elif self._live is None:
+            del self._early[0]  # a delivery, which the page will most probably include
+        else:
+            self._leave_relay()
+
+    def _take_turns(self) -> None:
+        try:
+            while self._live is not None and self._early and self._early[0][0] <= self.frontier.position:
+                self._early.pop(0)[1]()
+        except Exception as error:
+            self._lifetime.fail(error)
+        if self._early:
+            self._miss(self._early[-1][0])
+
+    def _miss(self, position: int) -> None:
+        """Get the events up to a position that the member has reached: from the relay if there is one."""
+        if self._live is None or not self._lifetime.running:
+            return
+        if self.relays.relay is None:
+            self._read(self._live)
+            return
+        if not self._awaited:
+            self._lifetime.later(RELAY_SECONDS, partial(self._check_relay, self._round, position))
+        self._awaited = max(self._awaited, position)
+
+    def _check_relay(self, began: int, position: int) -> None:
+        if began == self._round:
+            awaited, self._awaited = self._awaited, 0
+            if self.frontier.position < position:
+                self._leave_relay()
+            elif self.frontier.position < awaited:
+                self._miss(awaited)
+
+    def _leave_relay(self) -> None:
+        self.relays.detach()
+        if self._live is not None and self._lifetime.running:
+            self._read(self._live)
 
     # ---- delivering -------------------------------------------------------------------------------------------------
 
+    def _on_delivery(self, channel: Channel, delivery: Delivery, reply: Reply) -> None:
+        self.relays.forward(delivery)
+        is_trusted = channel is self._checked or channel is self.relays.relay
+        if is_trusted and delivery.share == self.interest.share and self._lifetime.running:
+            self._in_turn(delivery.after, partial(self._take_delivery, delivery))
+
+    def _take_delivery(self, delivery: Delivery) -> None:
+        if delivery.after == self.frontier.position:  # otherwise a page has included it
+            self._deliver(events_in(delivery.shares, self.interest))
+
     def _on_events(self, channel: Channel, events: list[Event], reply: Reply) -> None:
-        if channel is not self._live or not events or not self._lifetime.running:
-            return
-        first = events[0]
-        if first.position != self.frontier.position + 1:
+        if channel is self._live and events and self._lifetime.running:
+            self._in_turn(events[0].position - 1, partial(self._take_events, channel, events))
+
+    def _take_events(self, channel: Channel, events: list[Event]) -> None:
+        if events[0].position != self.frontier.position + 1:
             self._read(channel)
-            return
-        try:
-            if first.more:
-                for event in events:
-                    self._take([event])
-            else:
-                self._deliver(events)
-        except Exception as error:
-            self._lifetime.fail(error)
+        elif events[0].more:
+            for event in events:
+                self._take([event])
+        else:
+            self._deliver(events)
 
     def _on_publish(self, channel: Channel, message: Publish, reply: Reply) -> None:
-        if channel is not self._live or not self._lifetime.running:
-            return
+        if channel is self._live and self._lifetime.running:
+            self._in_turn(message.last.position - 1, partial(self._take_publish, channel, message))
+
+    def _take_publish(self, channel: Channel, message: Publish) -> None:
         last = message.last
         staged, first = self._fragments.get(last.txid, 0), last.part - len(message.fragments)
         if last.position != self.frontier.position + 1 or self._ahead is None or staged < first:
             self._read(channel)
             return
-        try:
-            for packed in message.fragments[staged - first :]:
-                self._stage_now(last.txid, decode_writes(packed))
-            self._publish(last)
-        except Exception as error:
-            self._lifetime.fail(error)
+        for packed in message.fragments[staged - first :]:
+            self._stage_now(last.txid, decode_writes(packed))
+        self._publish(last)
 
     def _stage_now(self, txid: int, writes: list[Write]) -> None:
         """Stage the next fragment of a committed transaction. Nothing else can be applied before it."""
@@ -248,7 +383,10 @@ class Follower:
         staged = self._fragments.get(event.txid, 0) if event.part or event.more else 0
         if staged and 0 < event.part < staged:
             return
-        if (event.position, event.part) != (self.frontier.position + 1, self._part):
+        expected = self.frontier.position + 1
+        if self.interest.ranges is not None and not (event.part or event.more):  # the share leaves events out
+            expected = max(expected, event.position)
+        if (event.position, event.part) != (expected, self._part):
             raise NodeFatal(f"received part {event.part} of position {event.position} after {self.frontier.position}")
         if event.more and not event.part:
             self._first = event
@@ -266,14 +404,15 @@ class Follower:
 
     def _deliver(self, events: list[Event]) -> None:
         assert self._subscriber is not None
+        observer = self._observer  # one that the subscriber sets must not get a batch of the former interest
         self._subscriber(events)
-        if self.observer is not None:
-            self.observer(events)
+        if observer is not None:
+            observer(events)
         last = events[-1]
         if not last.more:
             if self._recent and not last.part:
-                for recent in self._recent.values():
-                    recent.append(events)
+                for _, recent in self._recent.values():
+                    recent.append((self.frontier.position, events))
             self._advance(last)
 
     def _publish(self, last: Event) -> None:
@@ -318,9 +457,10 @@ class Follower:
             self._request(self._live, messages.FRAGMENT, self._fragments, self._on_staged)
 
     def _on_staged(self, channel: Channel, news: Staged) -> None:
+        self._in_turn(news.position, partial(self._take_staged, news))  # an earlier event may need the staged rows
+
+    def _take_staged(self, news: Staged) -> None:
         assert self._ahead is not None
-        if not self.expect(channel, news.position):
-            return  # an event that this node has missed may need the staged rows
         for txid in news.ended:
             if self._fragments.pop(txid, None):
                 self._ahead.drop(txid)
@@ -342,7 +482,8 @@ class Follower:
             self._lifetime.loop.call_soon(done, False)
 
     def on_tick(self) -> None:
-        """End the waits that have timed out."""
+        """End the waits that have timed out, and narrow the interest when that is due."""
+        self._narrow()
         place = self.frontier.position, self._part
         ticks = self._stalled[1] + 1 if self._waiters and place == self._stalled[0] else 0
         self._stalled = place, ticks
@@ -350,7 +491,8 @@ class Follower:
         self._end_waits(lambda _, deadline: deadline <= now, is_reached=False)
 
     def stop(self) -> None:
-        """End all waits."""
+        """End all waits, and stop relaying."""
+        self.relays.stop()
         self._end_waits(lambda position, deadline: True, is_reached=False)
 
     def _end_waits(self, is_due: Callable[[int, float], bool], *, is_reached: bool) -> None:
@@ -363,10 +505,12 @@ class Follower:
 
     # ---- past events ------------------------------------------------------------------------------------------------
 
-    async def events(self, after: int) -> AsyncIterator[list[Event]]:
+    async def events(self, after: int, interest: Interest) -> AsyncIterator[list[Event]]:
         """Yield the events after a position. See `JournalClient.events`."""
         position, part, key = after + 1, 0, object()
-        recent = self._recent[key] = deque(maxlen=_RECENT_BATCHES_MAX)
+        recent: deque[tuple[int, list[Event]]] = deque(maxlen=_RECENT_BATCHES_MAX)
+        self._recent[key] = interest, recent
+        self._widen()
         try:
             while self._subscriber is None or position <= self.frontier.position or self._part:
                 if self._subscriber is not None and position > self.frontier.position:
@@ -374,22 +518,25 @@ class Follower:
                     if not self._lifetime.running:
                         raise ConnectionError("this node is stopping")
                     continue
-                while recent and recent[0][-1].position < position:
+                while recent and recent[0][1][-1].position < position:
                     recent.popleft()
                 is_last = False
-                if recent and recent[0][0].position <= position:  # under load, pages alone might never catch up
-                    found = [each for each in recent.popleft() if each.position >= position]
+                if recent and recent[0][0] < position:  # under load, pages alone might never catch up
+                    found = [each for each in recent.popleft()[1] if each.position >= position]
                 else:
-                    page = await self._page(Read(position, part, has_rows=True, follows=False))
-                    found, is_last = _decode_events(page.events), page.is_last
+                    page = await self._page(Read(position, part, has_rows=True, follows=False, interest=interest))
+                    found, is_last = decode_events(page.events), page.is_last
                 for events in _batches(found):
-                    if self._subscriber is not None:
-                        events = [each for each in events if each.position <= self.frontier.position]
-                    if not events or events[0].position != position:
+                    is_cut = self._subscriber is not None and events[-1].position > self.frontier.position
+                    if is_cut and position > self.frontier.position:
                         break
+                    if is_cut:
+                        events = _up_to(self.frontier, events)
                     last = events[-1]
                     position, part = (last.position, last.part + 1) if last.more else (last.position + 1, 0)
                     yield events
+                    if is_cut:
+                        break
                 if is_last and self._subscriber is None:
                     return
                 if is_last and not found:

@@ -16,6 +16,7 @@ from journal.log.event_log import EventPlace, LookupKey
 from journal.log.timelines import Timelines
 from journal.proposals.transaction_status import TransactionStatus
 from journal.remote.channel import Kind
+from journal.remote.shares import Interest
 
 REMOVED = -1
 """The member no longer has the position."""
@@ -72,16 +73,23 @@ class Read(msgspec.Struct, array_like=True):
     Attributes:
         has_rows: False if the parts of large events are to be summarized (`journal.remote.feed_server.summarize`).
         follows: Whether the member is to push new events once a page has reached the end of its event log.
+        interest: What the client needs. None from a release that accepts no `Delivery`. A member of such a release
+            ignores this field and the next, and sends everything.
+        address: Where other followers reach the client, or None if it neither is nor uses a relay.
+        relay: The name of the relay that the client listens to, or "".
     """
 
     position: int
     part: int
     has_rows: bool
     follows: bool
+    interest: Interest | None = None
+    address: Peer | None = None
+    relay: str = ""
 
 
 class Page(msgspec.Struct, array_like=True):
-    """Consecutive events from the requested part on. An empty page may be followed by others.
+    """The client's share of the events from the requested part on. An empty page may be followed by others.
 
     Attributes:
         events: An encoded list[Event], without hashes.
@@ -92,6 +100,36 @@ class Page(msgspec.Struct, array_like=True):
     events: msgspec.Raw
     is_last: bool
     first_position: int
+
+
+class Route(msgspec.Struct, array_like=True, gc=False):
+    """A follower in a relay tree.
+
+    Attributes:
+        share: The name of its share.
+        shares: The names of the shares that it and the followers below it need.
+        below: An encoded list[Route] of the followers that it feeds.
+    """
+
+    name: str
+    share: int
+    shares: set[int]
+    below: msgspec.Raw
+
+
+class Delivery(msgspec.Struct, array_like=True, gc=False):
+    """A batch of small events, for a follower and all that are below it.
+
+    Attributes:
+        after: The position before the batch.
+        share, below: Those of the receiver's `Route`.
+        shares: See `journal.remote.shares.Divider.divide`.
+    """
+
+    after: int
+    share: int
+    shares: dict[int, msgspec.Raw]
+    below: msgspec.Raw
 
 
 class Publish(msgspec.Struct, array_like=True):
@@ -170,13 +208,18 @@ STAGE = Kind[list[Fragment], Decided]("journal.stage")  # COMMITTED once they ar
 ABANDON = Kind[int, None]("journal.abandon")  # transaction id
 RESOLVE = Kind[int, tuple[TransactionStatus, int]]("journal.resolve")  # transaction id -> status, position
 
-# Answered by `journal.remote.feed_server`, which sends the last two.
+# Answered by `journal.remote.feed_server`, which sends the last three.
 COMMIT_TS = Kind[int, int]("journal.commit_ts")  # position -> commit timestamp, `REMOVED` or `ABSENT`
 READ = Kind[Read, Page]("journal.read")
 UNFOLLOW = Kind[int, None]("journal.unfollow")
 FRAGMENT = Kind[dict[int, int], Staged]("journal.fragment")  # {id: fragments}; answered as soon as there is news
 EVENTS = Kind[list[Event], None]("events")
 PUBLISH = Kind[Publish, None]("journal.publish")
+DELIVERY = Kind[Delivery, None]("journal.delivery")  # also sent by relays
+
+# Answered by followers (`journal.remote.relays`), with whether the connection to the relay stands.
+ATTACH = Kind[Peer, bool]("journal.attach")  # from the member, which names a relay
+ADOPT = Kind[int, bool]("journal.adopt")  # from a follower to that relay
 
 # Answered by `journal.remote.log_server`.
 FIND = Kind[Find, Answer[EventPlace]]("log.find")

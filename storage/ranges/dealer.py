@@ -19,10 +19,12 @@ from msgspec.structs import replace
 
 from journal.errors import NodeFatal
 from journal.event import Event, Write
+from journal.remote.shares import Interest
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
 from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.derived_indexes import are_steps
+from storage.optimizations import ENABLED
 from storage.view import PARTIAL_FORMAT, Frontier, StorageView
 
 _CATALOG = Bounds(CATALOG_PREFIX, keys.successor(CATALOG_PREFIX))
@@ -51,6 +53,11 @@ class Dealer:
         """Stop dealing to a view, if it is among `views`."""
         self._index(tuple(each for each in self.views if each is not view))
 
+    @property
+    def interest(self) -> Interest:
+        """Return what the views need of the journal's events."""
+        return Interest.of([view.bounds for view in self.views] if ENABLED.feed_shares else None)
+
     def _index(self, views: tuple[StorageView, ...]) -> None:
         self.views = views
         self._edges = sorted({*_CATALOG, *(edge for view in views for edge in view.bounds)})
@@ -70,7 +77,7 @@ class Dealer:
         return dealt
 
     def apply(self, events: Sequence[Event]) -> None:
-        """Apply the next events or event parts, in order."""
+        """Apply the next events or event parts, in order. Small events without writes for any view may be missing."""
         shares: defaultdict[StorageView, list[Event]] = defaultdict(list)
         last = None
         for event in events:

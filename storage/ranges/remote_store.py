@@ -22,6 +22,7 @@ from weakref import WeakSet
 
 from journal.event import Event
 from journal.remote.channel import Kind
+from journal.remote.shares import WITHHELD
 from storage import waiting
 from storage.cache.pages import pack
 from storage.cache.recent_writes import RecentVersions
@@ -115,7 +116,7 @@ class RemoteStore(SystemStore):
         return super().become_worker(), inherited
 
     def follow(self, events: Sequence[Event]) -> None:
-        """Update the caches for the next events, given with their writes to tables."""
+        """Update the caches for the next events, given with their writes to tables. Values may be `WITHHELD`."""
         rows = self._rows
         for event in events:
             if event.more or event.part:
@@ -143,7 +144,7 @@ class RemoteStore(SystemStore):
                 waiting.require_waiting()
         written = self._written
         version = written.young.get(key) or written.older.get(key)
-        if version is not None and version[0] <= snapshot:
+        if version is not None and version[0] <= snapshot and version[1] != WITHHELD:
             return version[1] or None
         if key >= END_KEY:
             return None
@@ -269,7 +270,11 @@ class RemoteStore(SystemStore):
                 found[key, snapshot] = super().get_version(key, snapshot)
             elif key >= END_KEY:
                 found[key, snapshot] = None
-            elif (version := self._written.find(key)) is not None and version[0] <= snapshot <= self._frontier_ts:
+            elif (
+                (version := self._written.find(key)) is not None
+                and version[0] <= snapshot <= self._frontier_ts
+                and version[1] != WITHHELD
+            ):
                 found[key, snapshot] = version
         if missing := [each for each in wanted if each not in found]:
             waiting.require_waiting()

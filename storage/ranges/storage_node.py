@@ -42,6 +42,7 @@ from storage.base_snapshot import link_files
 from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.maintenance import COLLECT_SECONDS, maintain
 from storage.mvcc.derived_indexes import derived_until
+from storage.optimizations import ENABLED
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, KeyRange, RangeMap, StorageNodeRecord, changes_map
@@ -143,7 +144,7 @@ class StorageNode:
         self._damaged = self._files.find(".damaged")
         self._block_cache = new_block_cache(limits.cache_bytes // 2)
         self._lender = RangeLender(endpoint, self._lifetime, self._files.folder / "lent.links", self._covering)
-        self._live = _LiveDealer(self._on_error, self._progressed)
+        self._live = _LiveDealer(self._on_error, self._progressed, client)
         self._replicas: dict[StorageView, _Replica] = {}
         self._builds: dict[Bounds, asyncio.Task[None]] = {}
         self._inquiry: asyncio.Task[None] | None = None
@@ -174,9 +175,9 @@ class StorageNode:
             await asyncio.sleep(0)
         system_view.observers += (self._on_system_events,)
         self._live.add(system_view)
-        self._client.subscribe(
-            self._live.apply, system_view.frontier.position, self._live, commit_ts=system_view.snapshot
-        )
+        record, (position, commit_ts, _) = self._record, system_view.frontier
+        address = Peer(record.name, record.host, record.port) if ENABLED.feed_relays else None
+        self._client.subscribe(self._live.apply, position, self._live, commit_ts=commit_ts, address=address)
         self._endpoint.serve(REPORT, lambda channel, _, reply: reply(self.report()))
         self._endpoint.serve(SERVED, lambda channel, _, reply: reply((self._record, self._served())))
         self._spawn(self._catch_up([*self._replicas.values()]))
@@ -446,7 +447,7 @@ class StorageNode:
         for replica in replicas:
             replica.dealer = dealer
             dealer.add(replica.view)
-        async for events in self._client.events(min(view.frontier.position for view in dealer.views)):
+        async for events in self._client.events(min(view.frontier.position for view in dealer.views), dealer.interest):
             if replicas[0].is_expendable:
                 try:
                     require_room(self._files.folder)
@@ -703,11 +704,18 @@ class StorageNode:
 
 
 class _LiveDealer(Dealer):
-    """The dealer of the live feed, which announces each advance of the frontier."""
+    """The dealer of the live feed, which asks for the keys of its views and announces each advance of the frontier."""
 
-    def __init__(self, on_error: Callable[[StorageView, NodeFatal], None], on_progress: Callable[[], None]) -> None:
+    def __init__(
+        self, on_error: Callable[[StorageView, NodeFatal], None], on_progress: Callable[[], None], client: JournalClient
+    ) -> None:
         super().__init__(on_error)
         self._on_progress = on_progress
+        self._client = client
+
+    def _index(self, views: tuple[StorageView, ...]) -> None:
+        super()._index(views)
+        self._client.want(self.interest)
 
     def apply(self, events: Sequence[Event]) -> None:
         super().apply(events)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -39,9 +39,12 @@ from journal.event import Event, Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
 from journal.remote.client import EventsUnavailable
+from journal.remote.follower import Follower
+from journal.remote.shares import WITHHELD, Divider
 from storage.comparison import apply_all, differing_versions, miscounts
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import RangeMap
+from storage.ranges.remote_store import RemoteStore
 from storage.ranges.storage_node import StorageNode
 from storage.view import StorageView
 from tests.indexes import index_differences
@@ -56,6 +59,12 @@ REGION = "north"
 LIMITS: dict[str, tuple[float, ...]] = {
     "deploy.data.retention.CHECK_SECONDS": (0.5,),
     "journal.remote.feed_server.PAGE_BYTES": (1 << 10, 256 << 10),
+    "journal.remote.follower.EARLY_MAX": (3, 512, 512),
+    "journal.remote.follower.NARROW_TICKS": (1, 5),
+    "journal.remote.relays.DIRECT_SECONDS": (0.3, 1.0),
+    "journal.remote.relays.FANOUT": (1, 1, 1, 2),
+    "journal.remote.shares.HOT_KEYS_MAX": (2, 5000),
+    "journal.remote.shares.SHORT_BYTES_MAX": (0, 0, 32),
     "storage.cache.recent_writes.KEYS_MAX": (4, 4, 10_000),
     "storage.maintenance.ARCHIVE_AFTER_US": (100_000,),
     "storage.maintenance.COLLECT_SECONDS": (0.5,),
@@ -70,6 +79,38 @@ LIMITS: dict[str, tuple[float, ...]] = {
     "storage.ranges.system_view.PIECE_VERSIONS": (10, 1000),
 }
 """Constants of the production code, and the values from which a seed picks."""
+
+FEED_COUNTS: dict[str, tuple[type, str, Callable[..., object]]] = {
+    "batches relayed to storage nodes": (
+        Follower,
+        "_on_delivery",
+        lambda self, channel, *_: channel is self.relays.relay and self.interest.ranges is not None,
+    ),
+    "batches relayed to gateways": (
+        Follower,
+        "_on_delivery",
+        lambda self, channel, *_: channel is self.relays.relay and self.interest.ranges is None,
+    ),
+    "relays left": (Follower, "_leave_relay", lambda self: self.relays.relay),
+    "large events that overtook a relay": (
+        Follower,
+        "_on_publish",
+        lambda self, channel, message, _: self.relays.relay and message.last.position > self.frontier.position + 1,
+    ),
+    "interests widened": (Follower, "_resume_later", lambda self, *seconds: seconds),
+    "events left out": (
+        Follower,
+        "_deliver",
+        lambda self, events: events[-1].position - self.frontier.position > len(events),
+    ),
+    "fragments divided": (Divider, "fragment", lambda self, index, load, share: self.interests[share].ranges),
+    "values withheld": (
+        RemoteStore,
+        "follow",
+        lambda self, events: any(value == WITHHELD for event in events for _, value, _ in event.writes),
+    ),
+}
+"""What a run counts of the feed's shares and relays: a method, and a test of the arguments of each call."""
 
 CLOCK_READERS = (
     "deploy.data.retention",
@@ -253,7 +294,19 @@ class ScaleOut:
             for module in map(importlib.import_module, CLOCK_READERS):
                 stack.enter_context(patch.multiple(module, **{k: v for k, v in clocks.items() if hasattr(module, k)}))
             stack.enter_context(self.disks.installed())
+            for what, (owner, method, has_occurred) in FEED_COUNTS.items():
+                stack.enter_context(patch.object(owner, method, self._counting(what, owner, method, has_occurred)))
             yield
+
+    def _counting(self, what: str, owner: type, method: str, has_occurred: Callable[..., object]) -> Any:
+        original = getattr(owner, method)
+
+        def counted(*arguments: Any) -> Any:
+            if has_occurred(*arguments):
+                self.cluster.count(what)
+            return original(*arguments)
+
+        return counted
 
     def context(self, node: SimulatedNode, environment: Environment, region: str, fail: Any) -> NodeContext:
         """Return the configuration of a node's new process."""

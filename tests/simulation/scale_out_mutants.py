@@ -53,7 +53,7 @@ def _trust_row_locks(original: Function) -> Function:
 
 
 def _catch_up_one_late(original: Function) -> Function:
-    return lambda self, after: original(self, after + 1)
+    return lambda self, after, interest: original(self, after + 1, interest)
 
 
 def _keep_late_reply(original: Function) -> Function:

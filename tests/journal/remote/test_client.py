@@ -18,7 +18,7 @@ import pytest
 from journal.event import Event, Fragment, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind, encode_writes
 from journal.proposals.transaction_status import TransactionStatus
 from journal.remote import client as client_module
-from journal.remote import commits, feed_server, links, messages, port
+from journal.remote import commits, feed_server, links, messages, port, relays
 from journal.remote.channel import Kind
 from journal.remote.client import EventsUnavailable, JournalClient
 from journal.runtime.replica import Replica
@@ -237,7 +237,7 @@ def test_removed_events_come_from_another_member_or_stop_the_client() -> None:
 
 
 def test_a_follower_that_does_not_read_costs_bounded_memory_and_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(feed_server, "UNSENT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(relays, "UNSENT_BYTES_MAX", 1 << 20)
 
     async def work(cluster: PortCluster) -> None:
         client, view = await following(cluster)

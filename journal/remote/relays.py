@@ -1,0 +1,261 @@
+"""Relays: followers that pass each batch on to others, so that the member sends it only a bounded number of times.
+
+    member ──▶ g1 ──▶ g3 ──▶ g7          one tree for each region and each kind of interest
+        │       └───▶ g4                 at most `FANOUT` followers below the member, and below each relay
+        └────▶ s1 ──▶ s3
+
+The member alone knows the trees (`RelayTrees`), and divides the events (`journal.remote.shares`). A `Delivery` carries
+the route and the shares of a whole subtree. A relay (`RelayLinks`) therefore decodes no event and keeps nothing but its
+connections, and it can lose or delay a batch, but not change one.
+
+A follower starts directly below the member, and is moved only after it has connected to its relay. Its requests, and
+the messages about large transactions, still use its own channel to the member. The member's replies name its frontier,
+so the follower notices a relay that is late, and returns to the member (`journal.remote.follower`). So does everything
+below that relay.
+
+Hot path: `deliver` runs once per batch for each follower. Measured by tests/journal/remote/bench_feed.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+from msgspec import Raw
+
+from journal.configuration import Peer
+from journal.remote.channel import Channel, Endpoint, Reply, encode
+from journal.remote.messages import ADOPT, ATTACH, DELIVERY, Delivery, Route
+from journal.remote.shares import COMMON, Divider, HotKeys, Interest
+from journal.runtime.lifecycle import Lifetime
+
+FANOUT = 8
+"""How many followers of one tree the member feeds itself, and how many each relay does."""
+
+UNSENT_BYTES_MAX = 8 << 20
+"""A follower with this much unsent data receives no more events until it asks for them."""
+
+DIRECT_SECONDS = 10.0
+"""For this long after a relay was late or unreachable, it and the follower that said so are in no subtree."""
+
+RESPONSIVE_SECONDS = 0.75
+"""A follower asks for the member's status several times within this period, unless it is stalled."""
+
+_ATTACH_SECONDS_MAX = 1.0
+
+_decode_routes = msgspec.msgpack.Decoder(list[Route]).decode
+
+logger = logging.getLogger(__name__)
+
+
+def deliver(channel: Channel, route: Route, after: int, shares: dict[int, Raw]) -> bool:
+    """Send a follower the shares of its subtree. Return False instead if it does not read its messages."""
+    if channel.unsent_bytes > UNSENT_BYTES_MAX:
+        return False
+    wanted = {share: shares[share] for share in shares.keys() & route.shares}
+    channel.send(DELIVERY, Delivery(after, route.share, wanted, route.below))
+    return True
+
+
+class _Place:
+    """A follower in its tree.
+
+    Attributes:
+        address: Where others reach it, or None if it neither is nor uses a relay.
+        relay: The follower below which it is, or to which it is still connecting.
+        direct_until: The event loop time until which it neither is nor uses a relay.
+    """
+
+    def __init__(self, channel: Channel, interest: Interest, address: Peer | None) -> None:
+        self.channel = channel
+        self.interest = interest
+        self.address = address
+        self.tree = channel.region, interest.ranges is None, interest.has_values
+        self.relay: _Place | None = None
+        self.below: list[_Place] = []
+        self.heard_at = self.direct_until = 0.0
+
+
+class RelayTrees:
+    """The followers of one member that accept deliveries, and the way on which each receives them.
+
+    Attributes:
+        places: The followers. One that reads pages again keeps its place, so that those below it notice nothing.
+        direct: Those of them that the member feeds itself.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._hot = HotKeys()
+        self._plan: tuple[Divider, list[tuple[Channel, Route]]] | None = None
+        self._divider = Divider({}, self._hot)
+        self.places: dict[Channel, _Place] = {}
+        self.direct: dict[_Place, None] = {}
+
+    def add(self, channel: Channel, interest: Interest, address: Peer | None) -> None:
+        """Include a follower in the deliveries from the next batch on, or change its interest."""
+        new, known = _Place(channel, interest, address), self.places.get(channel)
+        if known is not None and known.tree == new.tree:
+            known.interest = interest
+        else:
+            self.remove(channel)
+            self.places[channel], self.direct[new] = new, None
+        self._plan = None
+
+    def remove(self, channel: Channel) -> None:
+        """Stop the deliveries to a follower. The member feeds those below it until they have new places."""
+        if (place := self.places.pop(channel, None)) is not None:
+            self._dissolve(place)
+            del self.direct[place]
+
+    def check_relay(self, channel: Channel, name: str) -> None:
+        """Take a follower back unless it still listens to its relay. `name` is that of the one that it uses, or ""."""
+        place = self.places.get(channel)
+        if place is not None and place not in self.direct and place.relay and place.relay.channel.name != name:
+            self._separate(place, place.relay)
+
+    def _separate(self, place: _Place, relay: _Place) -> None:
+        logger.info("%s does not get the feed from %s in time", place.channel.name, relay.channel.name)
+        place.direct_until = relay.direct_until = self._loop.time() + DIRECT_SECONDS
+        self._dissolve(relay)
+
+    def _dissolve(self, place: _Place) -> None:
+        """Make the member feed a follower and all that are below it."""
+        for each in [*place.below]:
+            self._dissolve(each)
+        if place.relay is not None:
+            place.relay.below.remove(place)
+        place.relay, self.direct[place], self._plan = None, None, None
+
+    def heard(self, channel: Channel) -> None:
+        """Record that a follower is responsive, and name a relay to it if the member feeds too many."""
+        if (place := self.places.get(channel)) is None:
+            return
+        place.heard_at = self._loop.time()
+        if place.relay is None and not place.below and self._is_fit(place) and (relay := self._vacancy(place)):
+            assert relay.address is not None
+            place.relay = relay
+            relay.below.append(place)
+            channel.request(ATTACH, relay.address, partial(self._on_attached, place, relay))
+
+    def _is_fit(self, place: _Place) -> bool:
+        now = self._loop.time()
+        return place.address is not None and place.direct_until <= now <= place.heard_at + RESPONSIVE_SECONDS
+
+    def _vacancy(self, place: _Place) -> _Place | None:
+        """Return the highest relay with room for a follower, or None if the member is to feed it."""
+        roots = [each for each in self.direct if each.tree == place.tree and not each.relay and self._is_fit(each)]
+        level = sorted(roots, key=lambda each: not each.below)[:FANOUT]
+        while level and place not in level:
+            emptiest = min(level, key=lambda each: len(each.below))
+            if len(emptiest.below) < FANOUT:
+                return emptiest
+            level = [each for relay in level for each in relay.below if each not in self.direct and self._is_fit(each)]
+        return None
+
+    def _on_attached(self, place: _Place, relay: _Place, is_attached: bool | None) -> None:
+        if place.relay is not relay or place not in self.direct:
+            return
+        if is_attached:
+            del self.direct[place]
+            self._plan = None
+        elif not place.channel.is_closed:
+            self._separate(place, relay)
+
+    def plan(self) -> tuple[Divider, list[tuple[Channel, Route]]]:
+        """Return a divider for the interests of all followers, and the routes of those that the member feeds.
+
+        A follower takes the absence of its share for the absence of writes, so the two must be used together.
+        """
+        if self._plan is None:
+            interests = {each.interest.share: each.interest for each in self.places.values()}
+            if interests.keys() != self._divider.interests.keys():
+                self._divider = Divider(interests, self._hot)
+            self._plan = self._divider, [(each.channel, self._route(each)) for each in self.direct]
+        return self._plan
+
+    def _route(self, place: _Place) -> Route:
+        below, interest = [self._route(each) for each in place.below if each not in self.direct], place.interest
+        own = {interest.share} if interest.ranges is None else {interest.share, COMMON}
+        shares = own.union(*[each.shares for each in below])
+        return Route(place.channel.name, interest.share, shares, Raw(encode(below)))
+
+
+class RelayLinks:
+    """A follower's channels to its relay and to the followers that it feeds.
+
+    Args:
+        on_lost: Called when the channel to the relay has ended.
+
+    Attributes:
+        relay: The channel to the last relay that the member has named. The member may feed this node itself again.
+    """
+
+    def __init__(self, endpoint: Endpoint, lifetime: Lifetime, on_lost: Callable[[], None]) -> None:
+        self._endpoint = endpoint
+        self._lifetime = lifetime
+        self._on_lost = on_lost
+        self._below: dict[str, Channel] = {}
+        self._attaching: asyncio.Task[None] | None = None
+        self.relay: Channel | None = None
+        endpoint.serve(ATTACH, self._on_attach)
+        endpoint.serve(ADOPT, self._on_adopt)
+
+    def forward(self, delivery: Delivery) -> None:
+        """Pass a delivery on at once. A follower that is gone or does not read misses it, and asks the member."""
+        for route in _decode_routes(delivery.below):
+            channel = self._below.get(route.name)
+            if channel is not None and deliver(channel, route, delivery.after, delivery.shares):
+                channel.flush()
+
+    def detach(self) -> None:
+        """Stop listening to the relay."""
+        channel, self.relay = self.relay, None
+        if channel is not None:
+            channel.close()
+
+    def stop(self) -> None:
+        """Close all channels, so that the followers below do not wait for this node."""
+        if self._attaching is not None:
+            self._attaching.cancel()
+        self.detach()
+        for channel in self._below.values():
+            channel.close()
+
+    def _on_adopt(self, channel: Channel, _: int, reply: Reply) -> None:
+        if self._lifetime.running:
+            self._below[channel.name] = channel
+            channel.on_closed.append(self._on_closed)
+        reply(self._lifetime.running)
+
+    def _on_attach(self, member: Channel, relay: Peer, reply: Reply) -> None:
+        if self._lifetime.running and (self._attaching is None or self._attaching.done()):
+            self._attaching = self._lifetime.spawn(self._attach(relay, reply))
+        else:
+            reply(False)
+
+    async def _attach(self, relay: Peer, reply: Reply) -> None:
+        channel, is_adopted = None, False
+        try:
+            async with asyncio.timeout(_ATTACH_SECONDS_MAX):
+                channel = await self._endpoint.connect(relay)
+                is_adopted = await channel.call(ADOPT, 0) and not channel.is_closed
+        except OSError as error:
+            logger.info("could not connect to the relay %s: %r", relay.name, error)
+        finally:
+            if channel is not None and is_adopted:
+                self.detach()
+                self.relay = channel
+                channel.on_closed.append(self._on_closed)
+            elif channel is not None:
+                channel.close()
+            reply(is_adopted)
+
+    def _on_closed(self, channel: Channel) -> None:
+        if channel is self.relay:
+            self._on_lost()
+        elif self._below.get(channel.name) is channel:
+            del self._below[channel.name]
