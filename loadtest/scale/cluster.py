@@ -92,6 +92,12 @@ class Cluster(dict[str, Node]):
         for name in nodes:
             self[name].wait_until_ready()
 
+    def sent_bytes(self, member: str) -> int:
+        """Return how much a member has sent on the open connections that others have made to it. This needs `ss`."""
+        command = ["ss", "--tcp", "--info", f"sport = :{self._ports[member]}"]
+        listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        return sum(int(word.partition(":")[2]) for word in listing.split() if word.startswith("bytes_sent:"))
+
     def check(self) -> None:
         """Raise SystemExit, with the end of its log, if a node has stopped."""
         for name, node in self.items():

@@ -28,8 +28,10 @@ from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
 from loadtest.compare import boreal_server
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.datasets import connect, loaded_servers
+from loadtest.scale.cluster import HOST, cluster
 from loadtest.single_node import memory_bytes
 from loadtest.switches.workloads import ACCESS_RULES, DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
+from loadtest.target import Target
 
 PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
 ROUND_SECONDS = 0.05
@@ -68,8 +70,8 @@ class Result(NamedTuple):
 
     def row(self, switch: str) -> str:
         """Format the result as a row of a Markdown table."""
-        description, _, _, measure = self.workload
-        unit = "MB" if measure == "peak memory" else "ms"
+        description, measure = self.workload.description, self.workload.measure
+        unit = {"peak memory": "MB", "bytes that the member sends": "kB"}.get(measure, "ms")
         note = "" if measure == "CPU time" else f" ({measure})"
         off, on, ratio = (f"{each:,.{2 if each < 10 else 0}f}" for each in self[1:])
         return f"| `{switch}` | {description}{note} | {off} {unit} | {on} {unit} | {ratio} |"
@@ -144,6 +146,25 @@ def longest_wait_ms(side: Side, workload: Workload, chance: Random) -> float:
 MEASURES = {"CPU time": cpu_time_ms, "peak memory": peak_memory_mb, "longest wait of another session": longest_wait_ms}
 
 
+def member_output_kb(workload: Workload, gateways_count: int, storage_count: int, off: str) -> float:
+    """Run the operation once at a gateway of a new cluster, and return how much its only member has sent."""
+    roles = {"n1": "journal"} | {f"s{number}": "storage" for number in range(storage_count)}
+    roles |= {f"g{number}": "frontend" for number in range(gateways_count)}
+    settings = {"optimizations_off": off, "range_replicas": "1", "busy_poll_us": "0"}
+    with cluster({name: {"roles": each, **settings} for name, each in roles.items()}) as nodes:
+        nodes.settled()
+        side, before = Side(Target("Boreal", HOST, nodes["g0"].port)), nodes.sent_bytes("n1")
+        with side.sessions[True], side.sessions[False]:
+            workload.operation(side, Random(0))
+        return (nodes.sent_bytes("n1") - before) / 1000
+
+
+def compare_clusters(name: str, workload: Workload, size: tuple[int, int]) -> Result:
+    """Run a workload on a cluster with one switch off, and on one with all switches on."""
+    off, on = (member_output_kb(workload, *size, each) for each in (name, ""))
+    return Result(workload, off, on, off / on)
+
+
 def compare(workload: Workload, off: Side, on: Side) -> Result:
     """Run a workload alternately on both nodes."""
     measure = MEASURES[workload.measure]
@@ -174,7 +195,8 @@ def groups(names: Sequence[str]) -> list[list[str]]:
 
 
 def record(row: str) -> None:
-    """Replace the row of one switch in the page, and remove those of switches that no longer exist."""
+    """Print the row of one switch, replace it in the page, and remove those of switches that no longer exist."""
+    print(row, flush=True)
     lines = PAGE.read_text("utf-8").splitlines() if PAGE.exists() else []
     rows = {line.split("`")[1]: line for line in [*lines, row] if line.startswith("| `")}
     PAGE.write_text(HEADER + "".join(f"{rows[name]}\n" for name in WORKLOADS if name in rows), "utf-8")
@@ -196,21 +218,26 @@ def main() -> None:
         tree = stack.enter_context(checkout(arguments.commit))
         describe = ["git", "-C", str(ROOT), "rev-parse", "--short", arguments.commit]
         commit = subprocess.run(describe, capture_output=True, text=True, check=True).stdout.strip()
+        names = arguments.names or [*WORKLOADS]
+        for name in [] if arguments.standard else [*names]:
+            if (size := WORKLOADS[name].cluster) is not None:
+                names.remove(name)
+                record(f"{compare_clusters(name, WORKLOADS[name], size).row(name)} {commit} |")
+        if not names:
+            return
         directory = arguments.directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-")))
         data = directory / "boreal"
         with loaded_servers(DATA_SET, load, directory, boreal_alone=True) as (loader,):
             wait_until_idle(loader)
         on = stack.enter_context(node(tree, data, ()))
-        for group in [arguments.names] if arguments.standard else groups(arguments.names or [*WORKLOADS]):
+        for group in [arguments.names] if arguments.standard else groups(names):
             with node(tree, data, group) as off:
                 if arguments.standard:
                     for workload in STANDARD:
                         print(compare(workload, off, on).row(",".join(group)), flush=True)
                     continue
                 for name in group:
-                    row = f"{compare(WORKLOADS[name], off, on).row(name)} {commit} |"
-                    print(row, flush=True)
-                    record(row)
+                    record(f"{compare(WORKLOADS[name], off, on).row(name)} {commit} |")
 
 
 if __name__ == "__main__":

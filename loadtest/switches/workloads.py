@@ -51,16 +51,20 @@ def load(connection: Connection) -> None:
 
 
 Operation = Callable[[Side, Random], object]
-Measure = Literal["CPU time", "peak memory", "longest wait of another session"]
+Measure = Literal["CPU time", "peak memory", "longest wait of another session", "bytes that the member sends"]
 
 
 class Workload(NamedTuple):
-    """An operation to repeat, the statements (separated by ";") that prepare it, and what is measured."""
+    """An operation to repeat, the statements (separated by ";") that prepare it, and what is measured.
+
+    A workload with `cluster`, the numbers of gateways and storage nodes, runs on a new cluster of the working tree.
+    """
 
     description: str
     operation: Operation
     setup: str = ""
     measure: Measure = "CPU time"
+    cluster: tuple[int, int] | None = None
 
 
 _VALUES: dict[str, Callable[[Random], object]] = {
@@ -102,6 +106,12 @@ ACCESS_RULES = "local all app password\nlocal all all trust\nhost all all 127.0.
 def _log_in(side: Side, chance: Random) -> None:
     address = f"host={tempfile.gettempdir()} port={side.target.port}"
     psycopg.connect(f"{address} user=app password=secret dbname=postgres").close()
+
+
+def _insert_rows(side: Side, chance: Random) -> None:
+    side.sessions[False].execute("CREATE TABLE document (id int PRIMARY KEY, body bytea)")
+    for number in range(500):
+        side.sessions[False].execute("INSERT INTO document VALUES (%s, %s)", (number, chance.randbytes(1000)))
 
 
 def _application(query: Query) -> Workload:
@@ -420,6 +430,18 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "row_hints": pgbench("select-only", "prepared", 1000),
     "row_counts": APPLICATIONS["number of orders"],
+    "feed_shares": Workload(
+        "500 inserts of 1 kB; a member, 4 gateways, 4 storage nodes with one replica of each range",
+        _insert_rows,
+        measure="bytes that the member sends",
+        cluster=(4, 4),
+    ),
+    "feed_relays": Workload(
+        "500 inserts of 1 kB; a member, 24 gateways, a storage node",
+        _insert_rows,
+        measure="bytes that the member sends",
+        cluster=(24, 1),
+    ),
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
     "list_lifting": Workload("products by an IN list of 10 to 500 keys", _in_list),

@@ -271,6 +271,7 @@ def _all_on_afterwards() -> Iterator[None]:
 
 def test_every_switch_is_tested() -> None:
     tested_separately = ["tombstone_skip", "measured_costs", "forking", "password_cache"]
+    tested_separately += ["feed_shares", "feed_relays"]  # on a cluster, in tests/simulation/test_scale_out.py
     assert sorted([*CHANGES_CODE, *WITNESSES, *tested_separately]) == sorted(optimizations.NAMES)
 
 

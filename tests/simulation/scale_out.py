@@ -38,8 +38,10 @@ from journal.environment import Environment
 from journal.event import Event, Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
+from journal.remote.channel import encode
 from journal.remote.client import EventsUnavailable
 from journal.remote.follower import Follower
+from journal.remote.relays import RelayLinks
 from journal.remote.shares import WITHHELD, Divider
 from storage.comparison import apply_all, differing_versions, miscounts
 from storage.encoding.bounds import Bounds
@@ -81,15 +83,11 @@ LIMITS: dict[str, tuple[float, ...]] = {
 """Constants of the production code, and the values from which a seed picks."""
 
 FEED_COUNTS: dict[str, tuple[type, str, Callable[..., object]]] = {
-    "batches relayed to storage nodes": (
-        Follower,
-        "_on_delivery",
-        lambda self, channel, *_: channel is self.relays.relay and self.interest.ranges is not None,
-    ),
+    "batches relayed": (RelayLinks, "forward", lambda self, delivery: bytes(delivery.below) != encode([])),
     "batches relayed to gateways": (
         Follower,
         "_on_delivery",
-        lambda self, channel, *_: channel is self.relays.relay and self.interest.ranges is None,
+        lambda self, channel, *_: channel is self.relays.relay and not self._has_rows,
     ),
     "relays left": (Follower, "_leave_relay", lambda self: self.relays.relay),
     "large events that overtook a relay": (

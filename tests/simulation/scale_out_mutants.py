@@ -6,6 +6,7 @@
 4. COMMIT is answered when the gateway has the event, and reads name their snapshot.
 5. The journal removes only events that every range has on disk.
 6. A gateway can be killed at any time, and needs nothing from its disk.
+7. A follower receives every write that it needs, in order, whatever its interest was before and whichever relay it has.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from deploy.node.client import Client
 from journal.remote.client import JournalClient
 from journal.remote.commits import Commits
 from journal.remote.follower import Follower
+from journal.remote.shares import WITHHELD
 from storage.before_images import RemoteBeforeImages
 from storage.encoding.bounds import SYSTEM_KEYS
 from storage.encoding.messages import RANGES_STORAGE_ID
@@ -159,6 +161,32 @@ def _ignore_slots(original: Function) -> Function:
     return needed_us
 
 
+def _widen_lazily(original: Function) -> Function:
+    return lambda self: None
+
+
+def _skip_gaps(original: Function) -> Function:
+    def on_delivery(self: Any, channel: Any, delivery: Any, reply: Any) -> None:
+        if self._live is not None and self.interest.ranges is not None and delivery.after > self.frontier.position:
+            self.frontier = self.frontier._replace(position=delivery.after)
+        original(self, channel, delivery, reply)
+
+    return on_delivery
+
+
+def _withheld_is_deleted(original: Function) -> Function:
+    def follow(self: Any, events: Any) -> None:
+        for event in events:
+            event.writes = [(key, b"" if value == WITHHELD else value, kind) for key, value, kind in event.writes]
+        original(self, events)
+
+    return follow
+
+
+def _observe_keys(original: Function) -> Function:
+    return lambda self, observer: setattr(self, "_observer", observer)
+
+
 def _mutant(
     what: str, owner: object, method: str, replacement: Replacement, plan: Plan = BRIEF, seed: int = 1
 ) -> Mutant:
@@ -232,6 +260,12 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         GATEWAY_CRASHES,
         seed=7,
     ),
+    "7_widen_lazily": _mutant("a new range is asked for only later", Follower, "_widen", _widen_lazily),
+    "7_skip_gaps": _mutant("what a relay has lost is skipped", Follower, "_on_delivery", _skip_gaps, LAGGING),
+    "7_withheld_is_deleted": _mutant(
+        "a value that was not sent counts as a deletion", RemoteStore, "follow", _withheld_is_deleted
+    ),
+    "cdc_keys_only": _mutant("a change stream begins without values", Follower, "observe", _observe_keys),
     "cdc_image_after": _mutant("a before-image is read after its event", RemoteBeforeImages, "get", _image_after),
     "cdc_slots_ignored": _mutant(
         "storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM, seed=2

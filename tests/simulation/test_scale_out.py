@@ -12,11 +12,14 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
+from storage.optimizations import ENABLED
 from tests.simulation.mutants import seeds_needed
 from tests.simulation.run import SCALE_OUT, run_seed
+from tests.simulation.scale_out import FEED_COUNTS, LIMITS
 from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
 from tests.soak import SOAK, soak
 
@@ -43,8 +46,12 @@ COVERED = (
     "reads of the past",
     "list transactions committed",
     "list transactions unknown",
+    *FEED_COUNTS,
 )
 """What must occur in every slice of seeds."""
+
+SHARED = ("fragments divided", "values withheld", "interests widened")
+RELAYED = ("batches relayed",)
 
 
 def _run(seeds: range) -> Counter[str]:
@@ -63,6 +70,23 @@ def _run(seeds: range) -> Counter[str]:
 def test_a_few_seeds() -> None:
     counts = _run(range(70, 72 if SOAK else 71))
     assert all(counts[what] for what in ("splits", "moves", "changes streamed", "list transactions committed")), counts
+    assert all(counts[what] for what in (*SHARED, *RELAYED)), counts
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("switch", "absent", "present"), [("feed_shares", SHARED, RELAYED), ("feed_relays", RELAYED, SHARED)]
+)
+def test_a_switch_of_the_feed_changes_what_is_sent(
+    monkeypatch: pytest.MonkeyPatch, switch: str, absent: tuple[str, ...], present: tuple[str, ...]
+) -> None:
+    monkeypatch.setattr(ENABLED, switch, False)
+    monkeypatch.setitem(LIMITS, "journal.remote.relays.FANOUT", (1,))
+    result = run_seed(70, replace(SCALE_OUT, seconds=1.0, faults=("cut",)))
+    assert not result.problems
+    assert not any(result.counts.get(what) for what in absent), result.counts
+    assert any(result.counts.get(what) for what in present), result.counts
 
 
 @soak

@@ -1,7 +1,7 @@
 """Benchmark of members without tables. Run `python -m tests.journal.remote.bench_port [DIRECTORY]`.
 
 Three members run as processes, each with a storage view of the system keys. This process is their clients. One of them
-submits 1, 10 or 100 proposals at a time and waits for the verdicts; the proposals resemble pgbench's simple update. The
+submits 1 to 1,000 proposals at a time and waits for the verdicts; the proposals resemble pgbench's simple update. The
 table gives the CPU time of each process in µs per transaction, including fsync but without TLS. "per follower" is the
 increase at the serving member for each further client that follows the feed.
 
@@ -123,7 +123,7 @@ async def drive(peers: list[Peer]) -> None:
         print(load.number, "transactions")
         return
     print("batch   leader  serving    third  gateway  per follower  leader if it serves")
-    for batch in (1, 10, 100):
+    for batch in (1, 10, 100, 1000):
         alone = await load.measure(near, batch)
         further = [await load.client("serving") for _ in range(FURTHER_FOLLOWERS)]
         each = ((await load.measure(near, batch))[1] - alone[1]) / FURTHER_FOLLOWERS
@@ -193,7 +193,7 @@ async def main(directory: str) -> None:
     command = (sys.executable, "-m", "tests.journal.remote.bench_port", "--member")
     processes = [await asyncio.create_subprocess_exec(*command, name, f"{directory}/{name}", *ports) for name in NAMES]
     try:
-        await asyncio.wait_for(drive(peers_on(ports)), 60)
+        await asyncio.wait_for(drive(peers_on(ports)), 120)
     finally:
         for process in processes:
             process.kill()

@@ -1,0 +1,179 @@
+"""Benchmark of the feed with many followers. Run `python -m tests.journal.remote.bench_feed [FOLLOWERS ...]`.
+
+The first table gives the cost of each step in one process, without sockets, in batches of 100. Half of the followers
+are storage nodes, and each key has two replicas. The second table comes from one member in a process of its own, with
+all followers in this process: the member's CPU time and output for dividing and sending each batch, and its CPU time
+for each status request of an idle follower, with the keep-alive frames. Transactions are those of `bench_port`, and
+there is no TLS.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import uvloop
+
+from deploy.node.process import tune_garbage_collection
+from journal.adjudication.adjudicator import Adjudicator
+from journal.configuration import Peer
+from journal.event import Event
+from journal.remote import follower, links, relays
+from journal.remote.channel import Endpoint, Kind
+from journal.remote.client import JournalClient
+from journal.remote.port import MemberPort
+from journal.remote.shares import COMMON, EVERYTHING, KEYS, Divider, HotKeys, Interest, events_in
+from journal.runtime.host import real_environment
+from journal.runtime.replica import Replica, ReplicaSettings
+from tests.journal.bench_commit import proposal_of
+from tests.journal.cluster import free_ports
+
+
+class Use(NamedTuple):
+    """A member's CPU time in all and for the feed, the feed's size, and how many followers the member feeds itself."""
+
+    seconds: float
+    feed_seconds: float
+    feed_bytes: int
+    batches_count: int
+    direct_count: int
+
+
+USE = Kind[int, Use]("use")
+
+BATCHES = 200
+TICK_SECONDS = 2.0  # this process could not keep up with the status requests of a thousand followers
+
+
+def interest_of(number: int, nodes_count: int) -> Interest:
+    """Return two of as many equal parts of the keys of each table and index as there are storage nodes."""
+    parts = [(each % nodes_count, each % nodes_count + 1) for each in (number, number + 1)]
+    prefixes = (b"\0\0\x40\x01\0\0\x80", b"\0\0\x40\x02\0\0\x80", b"\0\0\x40\x02\0\x01\x80")
+    edges = [[(edge * 1_000_000_007 // nodes_count).to_bytes(7) for edge in part] for part in parts]
+    return Interest.of([(prefix + low, prefix + high) for prefix in prefixes for low, high in edges])
+
+
+def spread(number: int) -> int:
+    """Return a number for `proposal_of` whose key is far from that of the previous number."""
+    return number * 78_047
+
+
+def cost_us(work: Callable[[Any], object], batches: list[Any]) -> float:
+    began = time.thread_time()
+    for batch in batches:
+        work(batch)
+    return (time.thread_time() - began) * 1e6 / len(batches) / 100
+
+
+def steps(sizes: list[int]) -> None:
+    made = [proposal_of(spread(number), 0) for number in range(1, BATCHES * 100 + 1)]
+    events = [Event(n, n, p.txid, p.provenance, [], [], 0, False, [], False, p.writes) for n, p in enumerate(made, 1)]
+    batches = [events[start : start + 100] for start in range(0, len(events), 100)]
+    tune_garbage_collection()
+    print("per transaction                     member µs   follower µs   follower bytes")
+    cases = {"a follower of everything": [EVERYTHING], "a gateway": [KEYS]}
+    cases |= {
+        f"one of {size // 2} storage nodes": [interest_of(n, size // 2) for n in range(size // 2)] for size in sizes
+    }
+    for name, interests in cases.items():
+        named, own = {each.share: each for each in interests}, interests[0]
+        member_us = cost_us(Divider(named, HotKeys()).divide, batches)
+        divided = [*map(Divider(named, HotKeys()).divide, batches)]
+        follower_us = cost_us(partial(events_in, interest=own), divided)
+        if own.ranges is None:
+            follower_us += cost_us(Adjudicator().restore, [events_in(each, own) for each in divided])
+        size = sum(len(each.get(share, b"")) for each in divided for share in (COMMON, own.share)) / len(events)
+        print(f"{name:35} {member_us:9.2f} {follower_us:13.2f} {size:16.1f}")
+
+
+async def member(directory: str, port: int) -> None:
+    relays.RESPONSIVE_SECONDS = 60
+    replica = Replica(real_environment(), ReplicaSettings(directory=directory), address=("127.0.0.1", port))
+    await replica.start()
+    endpoint = Endpoint(replica.environment, "boreal", "node-0", "")
+    feed = MemberPort(replica, endpoint).feed
+    published, seconds, size_bytes, count = feed.published, 0.0, 0, 0
+
+    def measured(events: list[Event]) -> None:
+        nonlocal seconds, size_bytes, count
+        began = time.thread_time()
+        published(events)
+        for place in feed.trees.direct:
+            size_bytes += place.channel._queued_bytes
+            place.channel.flush()
+        seconds, count = seconds + time.thread_time() - began, count + 1
+
+    feed.published = measured  # type: ignore[method-assign]
+    endpoint.serve(
+        USE,
+        lambda channel, _, reply: reply(Use(time.process_time(), seconds, size_bytes, count, len(feed.trees.direct))),
+    )
+    tune_garbage_collection()
+    await replica.lifetime.failed
+
+
+async def follow(number: int, size: int, peer: Peer, *, is_relayed: bool) -> JournalClient:
+    client = JournalClient(Endpoint(real_environment(), "boreal", f"f{number}", ""), [peer])
+    listening: Any = await client.endpoint.listen("127.0.0.1", 0)
+    await client.start()
+    client.want(interest_of(number // 2, size // 2) if number % 2 else KEYS)
+    address = Peer(f"f{number}", "127.0.0.1", listening.sockets[0].getsockname()[1])
+    client.subscribe(lambda events: None, address=address if is_relayed else None)
+    return client
+
+
+async def measure(peer: Peer, size: int, *, is_relayed: bool) -> str:
+    clients = [await follow(number, size, peer, is_relayed=is_relayed) for number in range(size)]
+    await asyncio.sleep(2 * TICK_SECONDS)
+    use = partial(clients[0].call, USE, 0)
+    while is_relayed and (await use()).direct_count > 2 * relays.FANOUT:  # noqa: ASYNC110 - set-up
+        await asyncio.sleep(0.5)
+    before = await use()
+    await asyncio.sleep(2 * TICK_SECONDS)
+    status_us = ((await use()).seconds - before.seconds) / 2 / size * 1e6
+    row, number = f"{size:9} {'on' if is_relayed else 'off':>6} {status_us:9.0f}", 0
+    for batch in (1, 100):
+        before = await use()
+        for _ in range(min(BATCHES, BATCHES * 100 // size)):
+            numbers, number = range(number + 1, number + batch + 1), number + batch
+            proposals = [proposal_of(spread(each), clients[0].frontier.commit_ts) for each in numbers]
+            verdicts = await asyncio.gather(*map(clients[0].submit, proposals))
+            assert all(verdict.committed for verdict in verdicts), verdicts
+            for client in clients:
+                await client.reached(verdicts[-1].position)
+        _, seconds, size_bytes, count, _ = (now - then for now, then in zip(await use(), before, strict=True))
+        row += f" {seconds / count * 1e6:14.0f} {size_bytes / count / 1000:7.1f}"
+    for client in clients:
+        await client.stop()
+        await client.endpoint.close()
+    return row
+
+
+async def main(sizes: list[int]) -> None:
+    links.TICK_SECONDS, follower.RELAY_SECONDS = TICK_SECONDS, 60
+    print("followers relays status µs   batch of 1: µs, kB    batch of 100: µs, kB")
+    for size, is_relayed in [(size, is_relayed) for size in sizes for is_relayed in (False, True)]:
+        with tempfile.TemporaryDirectory() as directory:
+            (port,) = free_ports(1)
+            command = ("-m", "tests.journal.remote.bench_feed", "--member", str(Path(directory) / "j"), str(port))
+            process = await asyncio.create_subprocess_exec(sys.executable, *command)
+            try:
+                print(await measure(Peer("node-0", "127.0.0.1", port), size, is_relayed=is_relayed), flush=True)
+            finally:
+                process.kill()
+                await process.wait()
+
+
+if __name__ == "__main__":
+    if sys.argv[1:2] == ["--member"]:
+        uvloop.run(member(sys.argv[2], int(sys.argv[3])))
+    else:
+        chosen = [int(each) for each in sys.argv[1:]] or [10, 100, 1000]
+        steps(chosen)
+        uvloop.run(main(chosen))

@@ -1,0 +1,149 @@
+"""Tests that the member feeds few followers itself, and that a relay that fails costs the others nothing but a delay.
+
+Seven followers form one tree with a fan-out of two, over loopback. The expected events come from the member's log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+from typing import Any
+
+import pytest
+
+from journal.configuration import Peer
+from journal.event import Proposal
+from journal.remote import follower, links, messages, relays
+from journal.remote.client import JournalClient
+from tests.journal.cluster import free_ports, put
+from tests.journal.remote.ports import PortCluster, with_ports
+from tests.journal.remote.test_client import TINY, Recorder, barrier, logged, rows, until
+
+
+@pytest.fixture(autouse=True)
+def _small(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a deep tree of few followers, in which no relay is late merely because the machine is slow."""
+    monkeypatch.setattr(links, "TICK_SECONDS", 0.05)
+    monkeypatch.setattr(links, "SILENT_TICKS", 10_000)
+    monkeypatch.setattr(relays, "FANOUT", 2)
+    monkeypatch.setattr(relays, "DIRECT_SECONDS", 0.2)
+    monkeypatch.setattr(relays, "RESPONSIVE_SECONDS", 600)
+    monkeypatch.setattr(follower, "RELAY_SECONDS", 600)
+
+
+class Tree:
+    """Followers of the first member, by name."""
+
+    def __init__(self, cluster: PortCluster) -> None:
+        self.cluster = cluster
+        self.trees = cluster.member_ports[0].feed.trees
+        self.clients: dict[str, JournalClient] = {}
+        self.views: dict[str, Recorder] = {}
+        self._txids = count(1)
+
+    async def add(self, size: int, *, listens: bool = True) -> None:
+        for _ in range(size):
+            name, (port,) = f"f{len(self.views)}", free_ports(1)
+            client = self.clients[name] = await self.cluster.client(name)
+            view = self.views[name] = Recorder()
+            if listens:
+                await client.endpoint.listen("127.0.0.1", port)
+            client.subscribe(view, 0, view, address=Peer(name, "127.0.0.1", port))
+
+    async def settled(self) -> None:
+        await until(lambda: len(self.trees.places) == len(self.clients) and len(self.trees.direct) == 2)
+
+    def deepest(self) -> tuple[str, str, str]:
+        """Return the names of a follower on the third level, of its relay, and of that one's relay."""
+        return next(
+            (each.channel.name, each.relay.channel.name, each.relay.relay.channel.name)
+            for each in self.trees.places.values()
+            if each.relay and each.relay.relay
+        )
+
+    async def commit_at(self, name: str, *, is_large: bool = False) -> None:
+        """Commit at one follower, and check that a strong read at each of them sees it."""
+        txid = next(self._txids)
+        proposal = Proposal(txid, 0, rows(txid, 200)) if is_large else put(txid, 0, b"%d" % txid)
+        verdict = await self.clients[name].submit(proposal)
+        assert verdict.committed
+        assert self.views[name].position >= verdict.position
+        for other, client in self.clients.items():
+            assert await barrier(client) is None
+            assert self.views[other].position >= verdict.position
+
+    def check(self) -> None:
+        expected = [write for _, _, writes in logged(self.cluster.replicas[0]) for write in writes]
+        for name in self.clients:
+            assert [write for event in self.views[name].events for write in event.writes] == expected
+
+
+def count_requests(cluster: PortCluster, kind: Any) -> list[object]:
+    calls: list[object] = []
+    decode, handler = cluster.endpoints[0].handlers[kind.name]
+    cluster.endpoints[0].handlers[kind.name] = decode, lambda *each: calls.append(handler(*each))
+    return calls
+
+
+def test_the_member_feeds_two_and_large_events_keep_their_place() -> None:
+    async def work(cluster: PortCluster) -> None:
+        tree = Tree(cluster)
+        await tree.add(7)
+        await tree.settled()
+        assert all(len(each.below) <= 2 for each in tree.trees.places.values())
+        leaf, _, top = tree.deepest()
+        pages = count_requests(cluster, messages.READ)
+        await tree.commit_at(leaf)
+        links_of_top, held = tree.clients[top]._follower.relays, list[Any]()
+        forward, links_of_top.forward = links_of_top.forward, held.append  # type: ignore[method-assign,assignment]
+        assert (await cluster.replicas[0].submit(put(1000, 0, b"small"))).committed
+        assert (await cluster.replicas[0].submit(Proposal(1001, 0, rows(1001, 200)))).committed
+        await tree.clients[top].reached(3)
+        await until(lambda: len(tree.clients[leaf]._follower._early) > 1)
+        assert tree.views[leaf].position == 1
+        links_of_top.forward = forward  # type: ignore[method-assign]
+        forward(*held)
+        await tree.commit_at(leaf)
+        tree.check()
+        assert not pages
+
+    with_ports(work, **TINY)
+
+
+@pytest.mark.parametrize("fault", ["stops", "drops", "drops one"])
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_failed_relay_fails_no_commit_and_no_read(monkeypatch: pytest.MonkeyPatch, fault: str, level: int) -> None:
+    async def work(cluster: PortCluster) -> None:
+        tree = Tree(cluster)
+        await tree.add(7)
+        await tree.settled()
+        leaf, failing = tree.deepest()[0], tree.deepest()[level]
+        monkeypatch.setattr(follower, "RELAY_SECONDS", 0.05)
+        relay_links = tree.clients[failing]._follower.relays
+        if fault == "stops":
+            stopping = asyncio.ensure_future(tree.clients.pop(failing).stop())
+        else:
+            relay_links.forward = lambda delivery: None  # type: ignore[method-assign]
+        if fault == "drops one":
+            await tree.clients[failing].reached((await cluster.commit(1000)).position)
+            del relay_links.forward
+        for number in range(4):
+            await tree.commit_at(leaf, is_large=number == 2)
+        tree.check()
+        if fault == "stops":
+            await stopping
+        monkeypatch.setattr(follower, "RELAY_SECONDS", 600)
+        await tree.settled()
+
+    with_ports(work, **TINY)
+
+
+def test_followers_that_cannot_be_reached_are_fed_by_the_member() -> None:
+    async def work(cluster: PortCluster) -> None:
+        tree = Tree(cluster)
+        await tree.add(3, listens=False)
+        await until(lambda: any(each.direct_until for each in tree.trees.places.values()))
+        await tree.commit_at("f2")
+        assert len(tree.trees.direct) == 3
+
+    with_ports(work)
