@@ -22,6 +22,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
+from itertools import chain, islice
 
 import msgspec
 from msgspec import Raw
@@ -39,7 +40,7 @@ UNSENT_BYTES_MAX = 8 << 20
 """A follower with this much unsent data receives no more events until it asks for them."""
 
 DIRECT_SECONDS = 10.0
-"""For this long after a relay was late or unreachable, it and the follower that said so are in no subtree."""
+"""For this long after a relay was late or unreachable, it and the follower that said so get no new place."""
 
 RESPONSIVE_SECONDS = 0.75
 """A follower asks for the member's status several times within this period, unless it is stalled."""
@@ -66,7 +67,7 @@ class _Place:
     Attributes:
         address: Where others reach it, or None if it neither is nor uses a relay.
         relay: The follower below which it is, or to which it is still connecting.
-        direct_until: The event loop time until which it neither is nor uses a relay.
+        direct_until: The event loop time until which it is not moved, and no follower is moved below it.
     """
 
     def __init__(self, channel: Channel, interest: Interest, address: Peer | None) -> None:
@@ -114,13 +115,10 @@ class RelayTrees:
     def check_relay(self, channel: Channel, name: str) -> None:
         """Take a follower back unless it still listens to its relay. `name` is that of the one that it uses, or ""."""
         place = self.places.get(channel)
-        if place is not None and place not in self.direct and place.relay and place.relay.channel.name != name:
-            self._separate(place, place.relay)
-
-    def _separate(self, place: _Place, relay: _Place) -> None:
-        logger.info("%s does not get the feed from %s in time", place.channel.name, relay.channel.name)
-        place.direct_until = relay.direct_until = self._loop.time() + DIRECT_SECONDS
-        self._dissolve(relay)
+        if place is not None and place not in self.direct and (relay := place.relay) and relay.channel.name != name:
+            logger.info("%s does not get the feed from %s in time", channel.name, relay.channel.name)
+            place.direct_until = relay.direct_until = self._loop.time() + DIRECT_SECONDS
+            self._dissolve(relay)
 
     def _dissolve(self, place: _Place) -> None:
         """Make the member feed a follower and all that are below it."""
@@ -147,13 +145,15 @@ class RelayTrees:
 
     def _vacancy(self, place: _Place) -> _Place | None:
         """Return the highest relay with room for a follower, or None if the member is to feed it."""
-        roots = [each for each in self.direct if each.tree == place.tree and not each.relay and self._is_fit(each)]
-        level = sorted(roots, key=lambda each: not each.below)[:FANOUT]
-        while level and place not in level:
+        roots = [each for each in self.direct if each.tree == place.tree and not each.relay]
+        relays = [each for each in roots if each.below]
+        others = (each for each in roots if not each.below and self._is_fit(each))
+        level = [*islice(chain(relays, others), FANOUT)]
+        while place not in level and (level := [*filter(self._is_fit, level)]):
             emptiest = min(level, key=lambda each: len(each.below))
             if len(emptiest.below) < FANOUT:
                 return emptiest
-            level = [each for relay in level for each in relay.below if each not in self.direct and self._is_fit(each)]
+            level = [each for relay in level for each in relay.below if each not in self.direct]
         return None
 
     def _on_attached(self, place: _Place, relay: _Place, is_attached: bool | None) -> None:
@@ -163,7 +163,8 @@ class RelayTrees:
             del self.direct[place]
             self._plan = None
         elif not place.channel.is_closed:
-            self._separate(place, relay)
+            place.direct_until = relay.direct_until = self._loop.time() + DIRECT_SECONDS
+            self._dissolve(place)
 
     def plan(self) -> tuple[Divider, list[tuple[Channel, Route]]]:
         """Return a divider for the interests of all followers, and the routes of those that the member feeds.

@@ -129,7 +129,10 @@ async def follow(number: int, size: int, peer: Peer, *, is_relayed: bool) -> Jou
 
 
 async def measure(peer: Peer, size: int, *, is_relayed: bool) -> str:
-    clients = [await follow(number, size, peer, is_relayed=is_relayed) for number in range(size)]
+    clients: list[JournalClient] = []
+    for start in range(0, size, 25):
+        chosen = range(start, min(start + 25, size))
+        clients += await asyncio.gather(*[follow(each, size, peer, is_relayed=is_relayed) for each in chosen])
     await asyncio.sleep(2 * TICK_SECONDS)
     use = partial(clients[0].call, USE, 0)
     while is_relayed and (await use()).direct_count > 2 * relays.FANOUT:  # noqa: ASYNC110 - set-up
@@ -156,7 +159,7 @@ async def measure(peer: Peer, size: int, *, is_relayed: bool) -> str:
 
 
 async def main(sizes: list[int]) -> None:
-    links.TICK_SECONDS, follower.RELAY_SECONDS = TICK_SECONDS, 60
+    links.TICK_SECONDS, follower.RELAY_SECONDS, relays._ATTACH_SECONDS_MAX = TICK_SECONDS, 60, 60
     print("followers relays status µs   batch of 1: µs, kB    batch of 100: µs, kB")
     for size, is_relayed in [(size, is_relayed) for size in sizes for is_relayed in (False, True)]:
         with tempfile.TemporaryDirectory() as directory:
