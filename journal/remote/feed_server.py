@@ -313,7 +313,7 @@ class FeedServer:
         def read() -> None:
             page = self._page(reader, request)
             if page.is_last and request.follows and reader.following is request:
-                reader.has_rows, reader.share = request.has_rows, request.interest and request.interest.share
+                reader.has_rows, reader.share = request.has_rows, request.interest.share if request.interest else None
                 self.followers[channel] = reader
                 if request.interest is None:
                     self._undivided[channel] = None

@@ -162,7 +162,7 @@ def _ignore_slots(original: Function) -> Function:
 
 
 def _widen_lazily(original: Function) -> Function:
-    return lambda self: None
+    return lambda self: original(self) if self._wanted.ranges is None else None
 
 
 def _skip_gaps(original: Function) -> Function:

@@ -152,9 +152,8 @@ async def measure(peer: Peer, size: int, *, is_relayed: bool) -> str:
                 await client.reached(verdicts[-1].position)
         _, seconds, size_bytes, count, _ = (now - then for now, then in zip(await use(), before, strict=True))
         row += f" {seconds / count * 1e6:14.0f} {size_bytes / count / 1000:7.1f}"
-    for client in clients:
-        await client.stop()
-        await client.endpoint.close()
+    await asyncio.gather(*[client.stop() for client in clients])
+    await asyncio.gather(*[client.endpoint.close() for client in clients])
     return row
 
 
