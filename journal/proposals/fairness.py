@@ -38,6 +38,7 @@ HELD_BYTES_MAX = 4 << 20
 _AGES = 31
 """Number of recent forwarded proposals over which the median snapshot age is computed."""
 _AGES_MIN = 3
+_CONFLICT = Outcome.CONFLICT
 
 
 class Fairness:
@@ -67,7 +68,7 @@ class Fairness:
 
     def decided(self, verdict: Verdict) -> None:
         """Record the verdict of a forwarded proposal; a conflict marks its key as contended."""
-        if verdict.outcome is not Outcome.CONFLICT:
+        if verdict.outcome is not _CONFLICT:
             return
         contended = self.contended
         contended.pop(verdict.key, None)

@@ -35,6 +35,8 @@ class Waiting(msgspec.Struct):
         proposal: None for a complete entry, whose callback is called only if the entry is rejected.
         origin: Name of the peer that forwarded it; empty if it is local.
         late: Builds the entry at the time it is ordered.
+        refuse: If the proposal is never ordered, this is called with its id and the verdict, instead of `callback`.
+            The proposals of one forwarded message share both.
     """
 
     data: bytes
@@ -42,6 +44,7 @@ class Waiting(msgspec.Struct):
     callback: Callback | None
     origin: str = ""
     late: LateEntry | None = None
+    refuse: Callable[[int, Verdict], None] | None = None
 
 
 class Ordered(msgspec.Struct):

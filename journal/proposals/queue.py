@@ -238,8 +238,7 @@ class ProposalQueue:
         refused = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
         for each in forwarded:
             self.bytes_count -= len(each.data)
-            if each.callback is not None:
-                self._loop.call_soon(each.callback, refused)
+            self._reject(each, refused)
 
     def _refuse_what_does_not_fit(self) -> None:
         """Measure the free disk space, and refuse the queued items for which there is too little."""
@@ -250,8 +249,7 @@ class ProposalQueue:
                 self.waiting.append(each)
                 continue
             self.bytes_count -= len(each.data)
-            if each.callback is not None:
-                self._loop.call_soon(each.callback, _NO_ROOM)
+            self._reject(each, _NO_ROOM)
 
     def _fits(self, item: Waiting) -> bool:
         space = self._space
@@ -314,10 +312,8 @@ class ProposalQueue:
         refused = Verdict(Outcome.NOT_LEADER, reason="this node is no longer the leader")
         for each in self._empty():
             proposal, callback = each.proposal, each.callback
-            if callback is None:
-                continue
-            if proposal is None or proposal.fragments or each.origin:
-                self._loop.call_soon(callback, refused)
+            if callback is None or proposal is None or proposal.fragments or each.origin:
+                self._reject(each, refused)
             else:
                 self._forwarder.propose(proposal.txid, each.data, callback)
         self.wake_capacity_waiter()
@@ -325,9 +321,14 @@ class ProposalQueue:
     def refuse(self, verdict: Verdict) -> None:
         """Empty the queue and send `verdict` to each item's callback. The items will never be ordered."""
         for each in self._empty():
-            if each.callback is not None:
-                self._loop.call_soon(each.callback, verdict)
+            self._reject(each, verdict)
         self.wake_capacity_waiter()
+
+    def _reject(self, item: Waiting, verdict: Verdict) -> None:
+        if item.refuse is not None and item.proposal is not None:
+            item.refuse(item.proposal.txid, verdict)
+        elif item.callback is not None:
+            self._loop.call_soon(item.callback, verdict)
 
     def _empty(self) -> deque[Waiting]:
         waiting, self.waiting, self.bytes_count = self.waiting, deque(), 0

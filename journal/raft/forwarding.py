@@ -208,24 +208,12 @@ class Forwarder:
 
 
 class Refusals:
-    """The leader's side of forwarding: notifies followers of proposals that were not ordered.
+    """The leader's side of forwarding: notifies followers of proposals that were not ordered."""
 
-    Args:
-        decided: Called with the verdict of every forwarded proposal that was ordered and has not committed.
-    """
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, post: Post, decided: Callback) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, post: Post) -> None:
         self._loop = loop
         self._post = post
-        self._decided = decided
         self._refused: dict[tuple[str, int, str], list[int]] = {}
-
-    def answer(self, name: str, txid: int, verdict: Verdict) -> None:
-        """Take the verdict of a transaction that the peer `name` has forwarded. Only a rejection is sent back."""
-        if verdict.outcome in REFUSALS:
-            self.refuse(name, txid, verdict)
-        elif verdict.outcome:
-            self._decided(verdict)
 
     def refuse(self, name: str, txid: int, verdict: Verdict) -> None:
         """Queue a rejection for the peer `name`. Rejections from one event loop iteration are sent together."""

@@ -46,7 +46,7 @@ class Proposer:
         self._queue = core.queue
         self._applier = applier
         self._wake = core.wake
-        self._refusals = Refusals(self._loop, core.transport.post, core.queue.fairness.decided)
+        self._refusals = Refusals(self._loop, core.transport.post)
         self._contended = core.queue.fairness.contended
         self._silent_ticks = 0
         self._is_cut_off = False
@@ -106,25 +106,25 @@ class Proposer:
 
     def on_forward(self, name: str, message: Forward) -> None:
         """Queue the items that a peer has forwarded, and reject those that this node cannot order."""
-        queue, refusals, refusal = self._queue, self._refusals, self._refusal()
+        queue, refuse, refusal = self._queue, partial(self._refusals.refuse, name), self._refusal()
         if message.term != self._consensus.raftCurrentTerm:
             refusal = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
-        waiting, settings, answer = queue.waiting, self._settings, refusals.answer
-        count_max, bytes_max = settings.waiting_proposals_max, settings.waiting_bytes_max
+        waiting, decided = queue.waiting, queue.fairness.decided
+        count_max, bytes_max = self._settings.waiting_proposals_max, self._settings.waiting_bytes_max
         for parcel in message.parcels:
             txid, data = parcel.txid, parcel.data
             if refusal is not None:
-                refusals.refuse(name, txid, refusal)
+                refuse(txid, refusal)
                 continue
             try:
                 proposal = unpack(txid, parcel.is_proposal, data)
             except ValueError as error:
                 logger.error("%s forwarded an invalid proposal or entry: %s", name, error)
-                refusals.refuse(name, txid, Verdict(Outcome.NOT_LEADER, reason=str(error)))
+                refuse(txid, Verdict(Outcome.NOT_LEADER, reason=str(error)))
                 continue
             if self._contended and proposal is not None:
                 queue.fairness.forwarded(proposal)
-            queue.add(Waiting(data, proposal, partial(answer, name, txid), name))
+            queue.add(Waiting(data, proposal, decided if proposal else partial(refuse, txid), name, None, refuse))
             if len(waiting) >= count_max or queue.bytes_count >= bytes_max:
                 refusal = self._refusal()
         self._wake()

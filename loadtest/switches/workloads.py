@@ -437,10 +437,10 @@ WORKLOADS: dict[str, Workload] = {
         cluster=(4, 4),
     ),
     "feed_relays": Workload(
-        "500 inserts of 1 kB; a member, 24 gateways, a storage node",
+        "500 inserts of 1 kB; a member, 16 gateways, a storage node",
         _insert_rows,
         measure="bytes that the member sends",
-        cluster=(24, 1),
+        cluster=(16, 1),
     ),
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
