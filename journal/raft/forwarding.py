@@ -208,28 +208,12 @@ class Forwarder:
 
 
 class Refusals:
-    """The leader's side of forwarding: notifies followers of proposals that were not ordered.
+    """The leader's side of forwarding: notifies followers of proposals that were not ordered."""
 
-    Args:
-        decided: Called with the verdict of every forwarded proposal that was not rejected.
-    """
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, post: Post, decided: Callback) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, post: Post) -> None:
         self._loop = loop
         self._post = post
-        self._decided = decided
         self._refused: dict[tuple[str, int, str], list[int]] = {}
-
-    def callback_for(self, name: str, txid: int) -> Callback:
-        """Return a verdict callback for a transaction forwarded by the peer `name`. It sends back only rejections."""
-
-        def answer(verdict: Verdict) -> None:
-            if verdict.outcome in REFUSALS:
-                self.refuse(name, txid, verdict)
-            else:
-                self._decided(verdict)
-
-        return answer
 
     def refuse(self, name: str, txid: int, verdict: Verdict) -> None:
         """Queue a rejection for the peer `name`. Rejections from one event loop iteration are sent together."""
