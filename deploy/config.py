@@ -22,6 +22,7 @@ from msgspec import Meta
 from msgspec.structs import asdict, astuple, fields
 
 from deploy.logs import LogFormat
+from journal import system
 from journal.configuration import MEMBERS_MAX, Peer, split_host
 from journal.errors import BorealError
 from journal.proposals.transaction_ids import LEASED_NODES
@@ -90,6 +91,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
         roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting follower.
             `journal` alone makes a witness if `members` says so, and otherwise a member without tables. `storage` alone
             makes a storage node, and `frontend` alone a stateless gateway; these two are not members.
+        workers: Number of processes that serve PostgreSQL clients, including the main one (see docs/guides/workers.md).
+            More than 1 requires Linux and the role `frontend`.
         without_tables: Makes a node that has only the `journal` role and is not listed in `members` a member without
             tables, which may lead. Otherwise such a node is a witness.
         members: The founding members, including this node if it is one. The list must be the same on every node. Empty
@@ -114,6 +117,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     locale: str = ""
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
+    workers: Annotated[int, Meta(ge=1, le=64)] = 1
     without_tables: bool = False
     members: Annotated[tuple[MemberSetting, ...], Meta(max_length=MEMBERS_MAX)] = ()
     joining: bool = False
@@ -165,6 +169,11 @@ class NodeSettings(msgspec.Struct, frozen=True):
     def runs_sql(self) -> bool:
         """Check whether the node serves SQL clients."""
         return "frontend" in self.roles
+
+    @property
+    def is_alone(self) -> bool:
+        """Check whether no other process shares the journal: the node is a single node without workers."""
+        return not self.members and self.workers == 1
 
     @property
     def joins(self) -> bool:
@@ -381,16 +390,18 @@ class LimitSettings(msgspec.Struct, frozen=True):
             large transaction is written to disk before it commits, on this node and in the journals of all members.
         transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
         temporary_bytes_max: Maximum total memory for the temporary tables of all sessions.
-        connections_max: Maximum number of concurrent client connections. It is lowered if the file descriptor limit is
-            too small (see docs/guides/deploy.md). Corresponds to PostgreSQL's max_connections.
+        connections_max: Maximum number of concurrent client connections, of all `workers` together. It is lowered if
+            the file descriptor limit is too small (see docs/guides/deploy.md). Corresponds to PostgreSQL's
+            max_connections.
         superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
         authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
             authentication_timeout.
         memory_bytes: Maximum memory of the node with its forked workers, at least 256 MiB. 0 means 80 % of the host's
             memory or of the control group's limit. Below 2 GiB, the defaults of `cache_bytes`, `copy_bytes_max`,
             `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the limit, the largest
-            statements and sessions fail with 53200 (see docs/guides/monitor.md).
-        cache_bytes: Memory for caching recently read file blocks, rows and columns.
+            statements and sessions fail with 53200 (see docs/guides/monitor.md). Each of the `workers` has an equal
+            share.
+        cache_bytes: Memory for caching recently read file blocks, rows and columns, in each of the `workers`.
         analytics_bytes_max: Maximum memory for the columns and queries of the DuckDB process, which is started for the
             first analytical query (see docs/guides/analytics.md). 0 means a quarter of `memory_bytes`.
         copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
@@ -710,6 +721,10 @@ def _check_together(config: Config) -> None:
         )
     if node.without_tables and node.kind != "member without tables":
         raise ConfigError(f"without_tables: {node.name} is a {node.kind} according to roles and members")
+    if node.workers > 1 and not node.runs_sql:
+        raise ConfigError(f"workers: a {node.kind} serves no SQL clients, and so has one process")
+    if node.workers > 1 and not system.IS_LINUX:
+        raise ConfigError("workers: more than one process is available only on Linux")
     if not node.members:
         _check_alone(node)
         return

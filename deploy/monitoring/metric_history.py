@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
+
+from deploy.monitoring.samples import Samples, total
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -44,15 +46,22 @@ class Counters(NamedTuple):
     buckets: list[tuple[str, float]]
 
 
-def read_counters(position: int, services: Services | None) -> Counters:
-    """Return the counters of a node at this journal position. `gateway` is None if the node runs no SQL."""
+def read_counters(position: int, services: Services | None, workers: Sequence[Samples] = ()) -> Counters:
+    """Return the counters of a node and its workers at a journal position. `services` is None without SQL."""
     if services is None:
         return Counters(time.monotonic(), (position, 0, 0, 0), [])
     from frontend.wire.codec.messages import errors_sent  # only SQL nodes load the protocol
 
     committed = sum(each.committed for each in services.sessions.counts.values())
-    totals = position, committed, errors_sent["40001"], services.row_locks.waits_count
-    return Counters(time.monotonic(), totals, services.committer.commits.buckets)
+    totals = (
+        position,
+        committed + round(total(workers, "boreal_transactions", "committed")),
+        errors_sent["40001"] + round(total(workers, "boreal_errors", "40001")),
+        services.row_locks.waits_count + round(total(workers, "boreal_lock_waits")),
+    )
+    own = services.committer.commits.buckets
+    buckets = [(bound, count + total(workers, "boreal_commit_seconds", bound)) for bound, count in own]
+    return Counters(time.monotonic(), totals, buckets)
 
 
 class MetricHistory:

@@ -13,6 +13,7 @@
 - With `labels`, `value` returns a mapping from label values to numbers: {"40001": 3}, or {("north", "n1"): 3} for
   several labels. Each label value is a time series, so keep the cardinality low (never use a key, free text or an
   address).
+- If each process of a node with `workers` has its own value, set `combine`. Otherwise the main process's is reported.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ from __future__ import annotations
 import math
 import resource
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from operator import add
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, cast, get_args
 
@@ -43,6 +45,7 @@ if TYPE_CHECKING:
     from deploy.data.disk_space import DiskSpace
     from deploy.data.retention import RetainedEvents, Retention
     from deploy.monitoring.loop_lag import LoopLagMonitor
+    from deploy.monitoring.samples import Samples
     from frontend.services.node_state import Services
     from frontend.services.usage import Totals
     from journal.runtime.replica import Replica
@@ -80,6 +83,19 @@ class Memory(Protocol):
         """Return the memory of the node and its forked workers."""
 
 
+class Workers(Protocol):
+    """What metrics read of `deploy.node.workers.supervisor.WorkerProcesses`."""
+
+    restarts_count: int
+
+    @property
+    def missing(self) -> list[int]:
+        """Return the numbers of the workers that take no new clients."""
+
+    def samples(self) -> list[Samples]:
+        """Return the workers' last metrics."""
+
+
 class Node(Protocol):
     """The parts of a node that metrics read."""
 
@@ -89,6 +105,10 @@ class Node(Protocol):
     @property
     def memory(self) -> Memory:
         """Return the guard of `memory_bytes`."""
+
+    @property
+    def workers(self) -> Workers | None:
+        """Return the worker processes, or None if the node has none."""
 
     @property
     def journal(self) -> JournalPart:
@@ -127,6 +147,7 @@ class Metric(NamedTuple):
         value: Callback that returns the current value, or a mapping by label values. It returns None if the metric does
             not apply to the node (a witness has no sessions, for example).
         labels: The label names.
+        combine: Combines the values of two of the node's processes. None means that only the main process's counts.
     """
 
     kind: Kind
@@ -134,6 +155,7 @@ class Metric(NamedTuple):
     help: str
     value: Callable[[Node], float | Labelled | Histogram | None]
     labels: tuple[str, ...] = ()
+    combine: Callable[[float, float], float] | None = None
 
     @property
     def series(self) -> tuple[str, ...]:
@@ -297,6 +319,7 @@ METRICS: tuple[Metric, ...] = (
         "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication "
         "and queuing.",
         lambda node: None if node.services is None else node.services.committer.commits,
+        combine=add,
     ),
     histogram(
         "boreal_replication_lag_seconds",
@@ -316,26 +339,31 @@ METRICS: tuple[Metric, ...] = (
         "after a miss then counts a hit as well.",
         _remote(lambda store: {"hit": store.lookups_count - store.misses_count, "miss": store.misses_count}),
         labels=("result",),
+        combine=add,
     ),
     counter(
         "boreal_remote_reads",
         "Requests from a stateless gateway to storage nodes, without those of forked workers.",
         _remote(lambda store: store.router.requests_count),
+        combine=add,
     ),
     counter(
         "boreal_remote_read_waits",
         "Times that a statement or a job had to wait for such requests. Requests that are sent together count once.",
         _remote(lambda _: waiting.waits_count),
+        combine=add,
     ),
     counter(
         "boreal_remote_reads_repeated",
         "Times that such a request was sent again, because a replica was slow, behind or unreachable.",
         _remote(lambda store: store.router.repeats_count),
+        combine=add,
     ),
     counter(
         "boreal_remote_reads_failed",
         "Requests to storage nodes that no replica answered in time, or whose snapshot was too old.",
         _remote(lambda store: store.router.failures_count),
+        combine=add,
     ),
     gauge(
         "boreal_range_replicas",
@@ -367,6 +395,7 @@ METRICS: tuple[Metric, ...] = (
         "Event loop lag: how long a request waits before the node can start on it. Sampled four times a second, "
         "accurate to about a millisecond.",
         lambda node: node.loop_waiting.waits,
+        combine=add,
     ),
     gauge(
         "boreal_certificate_expires_timestamp_seconds",
@@ -386,35 +415,45 @@ METRICS: tuple[Metric, ...] = (
         "last backup.",
         _backup(lambda record: record.is_overdue(time.time())),
     ),
-    gauge("boreal_sessions", "Connected client sessions.", _served(lambda services: len(services.sessions.open))),
-    gauge("boreal_transactions_open", "Sessions inside a transaction block.", _served(transactions_open)),
+    gauge(
+        "boreal_sessions",
+        "Connected client sessions.",
+        _served(lambda services: len(services.sessions.open)),
+        combine=add,
+    ),
+    gauge("boreal_transactions_open", "Sessions inside a transaction block.", _served(transactions_open), combine=add),
     counter(
         "boreal_transactions",
         "Client transactions on this node, including read-only ones, by outcome: `committed` or `rolled back`.",
         lambda node: None if node.services is None else _outcomes(node.services),
         labels=("outcome",),
+        combine=add,
     ),
     gauge(
         "boreal_followers",
         "Change stream (CDC) consumers on this node: HTTP streams and replication connections.",
         _served(lambda services: len(services.backend.stream.followers) if services.backend.stream is not None else 0),
+        combine=add,
     ),
     counter(
         "boreal_errors",
         "Errors sent to clients, by SQLSTATE. `40001` is a serialization failure, which the client should retry.",
         lambda node: errors_sent,
         labels=("sqlstate",),
+        combine=add,
     ),
-    gauge("boreal_lock_waiting", "Sessions currently waiting for a lock.", _served(lock_waiting)),
+    gauge("boreal_lock_waiting", "Sessions currently waiting for a lock.", _served(lock_waiting), combine=add),
     counter(
         "boreal_lock_waits",
         "Number of times a session has waited for a row lock, a DDL lock or an advisory lock.",
         _served(lambda services: services.row_locks.waits_count),
+        combine=add,
     ),
     counter(
         "boreal_deadlocks",
         "Deadlocks detected. In each, one statement failed with `40P01`.",
         _served(lambda services: services.row_locks.deadlocks.total()),
+        combine=add,
     ),
     counter(
         "boreal_view_position",
@@ -452,11 +491,13 @@ METRICS: tuple[Metric, ...] = (
         "How far the oldest open snapshot is behind the newest one. Row versions superseded since then cannot be "
         "garbage-collected.",
         _served(lambda services: (services.view.snapshot - services.oldest_snapshot()) / 1e6),
+        combine=max,
     ),
     gauge(
         "boreal_cached_plans",
         "Plans in the shared plan caches.",
         _served(lambda services: len(services.planner.plans.entries) + len(services.planner.prepared_plans.entries)),
+        combine=add,
     ),
     gauge(
         "boreal_view_memtable_bytes",
@@ -504,71 +545,94 @@ METRICS: tuple[Metric, ...] = (
         "Longest time that a single callback blocked the event loop in the last one to two minutes, measured in "
         "CPU time and accurate to about 8 ms.",
         _served(lambda services: services.watchdog.longest_slice_seconds if services.watchdog is not None else 0),
+        combine=max,
     ),
     gauge(
         "boreal_copies",
         "Forked workers currently running. Each runs one long or expensive statement.",
         _served(lambda services: len(services.workers.running)),
+        combine=add,
     ),
     counter(
         "boreal_copies_made",
         "Long or expensive statements that were offloaded to a forked worker.",
         _served(lambda services: services.workers.made),
+        combine=add,
     ),
     counter(
         "boreal_copies_hung",
         "Forked workers that were killed because they stopped making progress.",
         _served(lambda services: services.workers.hung),
+        combine=add,
     ),
     gauge(
         "boreal_columnar_tables",
         "Tables that the DuckDB process has as columns.",
         _served(lambda services: services.columns.table_count),
+        combine=add,
     ),
     counter(
         "boreal_columnar_queries",
         "Queries that DuckDB has answered, wholly or in part.",
         _served(lambda services: services.columns.outcomes["answered"]),
+        combine=add,
     ),
     counter(
         "boreal_columnar_refusals",
         "Attempts that DuckDB has not answered, because of an error, a limit or the snapshot.",
         _served(lambda services: services.columns.outcomes["refused"]),
+        combine=add,
     ),
     counter(
         "boreal_dpus",
         "DPUs that this node's sessions have used: compute (CPU seconds), read, write and multi_region_write.",
         _dpus,
         labels=("kind",),
+        combine=add,
     ),
     counter(
         "boreal_statement_read_bytes",
         "Bytes of rows and index entries that statements have read, cached or not.",
         _served(lambda services: _used(services).bytes_read),
+        combine=add,
     ),
     counter(
         "boreal_statement_written_bytes",
         "Bytes of rows and index entries that statements have written, committed or not.",
         _served(lambda services: _used(services).bytes_written),
+        combine=add,
     ),
     gauge(
         "boreal_sessions_over_budget",
         "Sessions whose statement is delayed because their role has exceeded `boreal.dpu_per_minute`.",
         _served(lambda services: sum(client.throttle.is_waiting for client in clients_of(services))),
+        combine=add,
     ),
     gauge(
         "boreal_memory_used_bytes",
         "Memory of the node and its forked workers, without mapped files.",
         lambda node: node.memory.used_bytes(),
+        combine=add,
     ),
-    gauge("boreal_memory_limit_bytes", "The limit `memory_bytes`.", lambda node: node.memory.limit_bytes),
+    gauge("boreal_memory_limit_bytes", "The limit `memory_bytes`.", lambda node: node.memory.limit_bytes, combine=add),
     counter(
         "boreal_memory_victims",
         "Statements and sessions that were ended because the node exceeded `memory_bytes`.",
         lambda node: node.memory.ended_count,
+        combine=add,
     ),
-    gauge("process_resident_memory_bytes", "Resident memory.", lambda node: resident_bytes()),
-    counter("process_cpu_seconds", "Total user and system CPU time.", _cpu_seconds),
+    gauge(
+        "boreal_workers_missing",
+        "Worker processes that take no new clients. Reported only if `workers` is more than 1.",
+        lambda node: None if node.workers is None else len(node.workers.missing),
+    ),
+    counter(
+        "boreal_worker_restarts",
+        "Times that a worker process has ended or could not start, and was started again.",
+        lambda node: None if node.workers is None else node.workers.restarts_count,
+    ),
+    gauge("process_resident_memory_bytes", "Resident memory.", lambda node: resident_bytes(), combine=add),
+    counter("process_cpu_seconds", "Total user and system CPU time.", _cpu_seconds, combine=add),
 )
 """All metrics, in output order."""
 
@@ -582,17 +646,43 @@ class NodeMetrics(Collector):
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Yield the current value of every metric that applies to the node."""
-        for kind, name, text, read, labels in self._metrics:
-            value = read(self._node)
-            if value is None:
+        others: defaultdict[str, list[tuple[tuple[str, ...], float]]] = defaultdict(list)
+        for samples in self._node.workers.samples() if self._node.workers is not None else ():
+            for key, number in samples.items():
+                others[key[0]].append((key[1:], number))
+        for kind, name, text, read, labels, combine in self._metrics:
+            if (value := read(self._node)) is None:
                 continue
-            if isinstance(value, Histogram):
-                yield HistogramMetricFamily(name, text, buckets=value.buckets, sum_value=value.total)
+            series = _series(value)
+            if combine is not None:
+                for key, number in others[name]:
+                    series[key] = combine(series.get(key, 0), number)
+            if kind == "histogram":
+                total = series.pop(("sum",))
+                buckets = [(bound, count) for (bound,), count in series.items()]
+                yield HistogramMetricFamily(name, text, buckets=buckets, sum_value=total)
                 continue
             family = (CounterMetricFamily if kind == "counter" else GaugeMetricFamily)(name, text, labels=labels)
-            if isinstance(value, Mapping):
-                for each, number in value.items():
-                    family.add_metric((each,) if isinstance(each, str) else each, number)
-            else:
-                family.add_metric((), value)
+            for key, number in series.items():
+                family.add_metric(key, number)
             yield family
+
+
+def _series(value: float | Labelled | Histogram) -> dict[tuple[str, ...], float]:
+    """Return a metric's numbers by their label values, as `Samples` describes them."""
+    if isinstance(value, Histogram):
+        return {**{(bound,): count for bound, count in value.buckets}, ("sum",): value.total}
+    if isinstance(value, Mapping):
+        return {(each,) if isinstance(each, str) else each: number for each, number in value.items()}
+    return {(): value}
+
+
+def worker_samples(node: Node) -> tuple[Samples, Samples]:
+    """Return what a worker process adds to its node's metrics, as (counters and histograms, gauges)."""
+    counters: dict[tuple[str, ...], float] = {}
+    gauges: dict[tuple[str, ...], float] = {}
+    for metric in METRICS:
+        if metric.combine is not None and (value := metric.value(node)) is not None:
+            samples = gauges if metric.kind == "gauge" else counters
+            samples.update({(metric.name, *key): number for key, number in _series(value).items()})
+    return counters, gauges

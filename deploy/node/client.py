@@ -69,7 +69,8 @@ class Client(JournalPart):
         if not port and isinstance(listening, PeerListener):
             port = listening.sockets[0].getsockname()[1]
         self.address = Peer(node.name, host, port)
-        client = self.client = JournalClient(self.endpoint, node.peers, predicts=node.runs_sql)
+        members = node.peers if context.worker is None else context.worker.members
+        client = self.client = JournalClient(self.endpoint, members, predicts=node.runs_sql)
         self.lifetime = client.lifetime
         try:
             await client.start(CONNECT_SECONDS_MAX)

@@ -16,6 +16,7 @@ from typing import Any
 from deploy.config import Config, ConfigError
 from deploy.data.disk_space import DiskSpace
 from deploy.node.memory import MemoryGuard
+from deploy.node.workers.messages import Setup
 from journal.environment import Environment
 from journal.errors import BorealError
 from journal.remote.channel import Endpoint
@@ -30,7 +31,7 @@ class NodeContext:
 
     Args:
         fail: Stops the node because of an error.
-        hosted_as: See `Node`.
+        hosted_as, worker: See `Node`.
 
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
@@ -40,12 +41,18 @@ class NodeContext:
     """
 
     def __init__(
-        self, config: Config, environment: Environment, fail: Callable[[BaseException], None], hosted_as: int
+        self,
+        config: Config,
+        environment: Environment,
+        fail: Callable[[BaseException], None],
+        hosted_as: int,
+        worker: Setup | None = None,
     ) -> None:
         self.config = config
         self.environment = environment
         self.fail = fail
         self.hosted_as = hosted_as
+        self.worker = worker
         self.directory = Path(config.node.data_directory)
         self.retention_us = round(config.retention.retention_hours * HOUR_US)
         self.memory = MemoryGuard(config.limits.memory_bytes)
@@ -67,11 +74,12 @@ class NodeContext:
         self.closing.push_async_callback(endpoint.close)
         return endpoint
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a task for the lifetime of the node. An exception in the task stops the node."""
         task = asyncio.get_running_loop().create_task(work)
         task.add_done_callback(self._on_task_done)
         self.closing.callback(task.cancel)
+        return task
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:

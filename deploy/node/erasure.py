@@ -35,7 +35,7 @@ from deploy.data.erasure import (
     save_finished,
 )
 from deploy.data.view_consumer import BASE_NAME, COLUMNS_NAME
-from deploy.data_directory import ASIDE_NAME
+from deploy.data_directory import ASIDE_NAME, WORKERS_NAME
 from deploy.monitoring.status import utc_text
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
@@ -51,8 +51,10 @@ if TYPE_CHECKING:
 
 POLL_SECONDS = 1.0
 _FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log|\d+-\d+\.parquet")
-_OWN_NAMES = (BASE_NAME, COLUMNS_NAME, "journal", "transactions")
-"""Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased."""
+_OWN_NAMES = (BASE_NAME, COLUMNS_NAME, WORKERS_NAME, "journal", "transactions")
+"""Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased, and
+each worker process erases its own files and reports under its own name.
+"""
 _COPY_SUFFIXES = (ASIDE_NAME, "encrypting", "upload")
 """What earlier releases and an interrupted `boreal key encrypt` append to the name of a data directory."""
 _ARRIVAL = "the transactions up to that time to arrive"

@@ -13,6 +13,7 @@ from deploy.node.client import Client, write_behind
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.sql_part import SqlPart
 from deploy.node.strong_reads import RemoteReads
+from deploy.node.workers.tables import one_range
 from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in
 from frontend.services.region import Region
@@ -41,6 +42,8 @@ class GatewayClient(Client):
         self.remote = GatewayView(
             path, seed, self.endpoint, cache_bytes=cache_bytes, timeout_seconds=timeout_seconds, later=write_behind
         )
+        if (worker := self.context.worker) is not None and worker.tables is not None:
+            self.remote.router.pin(one_range(worker.tables, self.config.node.region))
         self.context.closing.callback(self.remote.close)
         return self.remote.view
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from deploy.node.context import NodeContext
 from deploy.node.readiness import Readiness
+from deploy.node.workers.messages import process_name
 from journal.remote.channel import Kind
 from journal.runtime.report import ClusterStatus
 from storage.maintenance import maintain
@@ -36,7 +37,7 @@ class JournalPart(ABC):
 
     Attributes:
         view: The whole storage view, or only its system keys. None on a witness.
-        endpoint: This node's end of its channels. None on a witness and on a single node.
+        endpoint: This node's end of its channels. None on a witness, and on a single node without workers.
         lifetime: Runs timers and background work until the node stops.
         placer: Exists on every member of a cluster but a witness.
         readiness: Probes the quorum. None on a single node.
@@ -77,7 +78,21 @@ class JournalPart(ABC):
     @property
     def name(self) -> str:
         """Return a name that no other running node has."""
-        return self.config.node.name
+        return process_name(self.config.node.name, self.context.worker.number if self.context.worker else 0)
+
+    async def revoke_leases(self, has_ended: Callable[[str], bool]) -> None:
+        """Free the node numbers of the gateways, chosen by name, that are known to have ended. A failure is logged."""
+        from frontend.services.node_leases import revocations  # only a node that runs SQL gets here
+
+        assert self.view is not None
+        if writes := revocations(self.view, has_ended):
+            try:
+                verdict = await self.commit(writes)
+                failure = "" if verdict.committed else verdict.reason or verdict.outcome.name.lower()
+            except ConnectionError as error:
+                failure = str(error)
+            if failure:
+                logger.warning("could not free the node numbers of workers that have ended: %s", failure)
 
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""

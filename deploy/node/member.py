@@ -2,7 +2,7 @@
 
 | kind of member          | view        | serves gateways and storage nodes |
 | ----------------------- | ----------- | --------------------------------- |
-| single node             | all keys    | no                                |
+| single node             | all keys    | only its own workers              |
 | full node, follower     | all keys    | yes                               |
 | member without tables   | system keys | yes                               |
 | witness                 | none        | no                                |
@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 from os.path import abspath
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from deploy.admin.api import RangeLocation, RangeLocations
 from deploy.config import Config
@@ -36,8 +37,13 @@ from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.ranges.range_map import RangeMap
+from storage.ranges.read_requests import OVERVIEW
 from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, StorageView
+
+if TYPE_CHECKING:
+    from journal.remote.channel import Endpoint
+    from journal.remote.port import MemberPort
 
 logger = logging.getLogger(__name__)
 
@@ -111,24 +117,36 @@ class Member(JournalPart):
             self.probe_with(partial(replica.reads.barrier, for_client=False))
             if self.view is not None:
                 self._serve_other_nodes(self.view)
+        elif config.node.workers > 1 and self.view is not None:
+            endpoint, _ = self._serve_clients(self.view)
+            endpoint.serve(OVERVIEW, lambda channel, _, reply: reply(Overview()))
+            with naming("data_directory", config.node.data_directory):
+                await endpoint.listen(*config.node.peer_address)
         return (
             f"storage view opened in {view_opened - began:.2f} s, journal in {journal_opened - view_opened:.2f} s, "
             f"{replayed} events replayed in {view_current - journal_opened:.2f} s"
         )
 
-    def _serve_other_nodes(self, view: StorageView) -> None:
-        """Accept the channels of gateways and storage nodes on the peer port."""
-        from journal.remote.port import MemberPort  # a single node needs none of these
-        from storage.ranges.placement import PlacementLimits
-        from storage.ranges.placer import Placer
+    def _serve_clients(self, view: StorageView) -> tuple[Endpoint, MemberPort]:
+        """Answer the requests that a gateway needs in order to start, to follow the journal and to commit."""
+        from journal.remote.port import MemberPort  # a node that is alone needs neither
         from storage.ranges.system_view import serve_system_keys
-        from storage.ranges.transfer import RangeLender
 
-        config, context, replica = self.config, self.context, self.replica
-        endpoint = self.endpoint = context.open_endpoint()
+        replica = self.replica
+        endpoint = self.endpoint = self.context.open_endpoint()
         self.gateway_services = GatewayServices(replica, endpoint)
         serve_system_keys(endpoint, view)
         endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(replica.report(has_majority=self.has_joined)))
+        return endpoint, MemberPort(replica, endpoint)
+
+    def _serve_other_nodes(self, view: StorageView) -> None:
+        """Accept the channels of gateways and storage nodes on the peer port."""
+        from storage.ranges.placement import PlacementLimits  # a single node needs none of these
+        from storage.ranges.placer import Placer
+        from storage.ranges.transfer import RangeLender
+
+        config, context, replica = self.config, self.context, self.replica
+        endpoint, port = self._serve_clients(view)
         limits = PlacementLimits(
             config.ranges.range_bytes_max, config.ranges.range_replicas, config.ranges.replica_lost_seconds
         )
@@ -136,7 +154,7 @@ class Member(JournalPart):
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
         self.reads = ReplicaReads(replica.reads, context.environment.clock, config.consensus, READ_SECONDS_MAX)
-        MemberPort(replica, endpoint).confirm = self.reads.confirm
+        port.confirm = self.reads.confirm
         if config.node.has_all_tables:
             lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)
             context.closing.push_async_callback(lender.close)

@@ -42,13 +42,19 @@ Relieve = Callable[[int, dict[int, int]], int]
 """Given the excess and each forked worker's bytes by process ID, ends work and returns the number of ended items."""
 
 
-def with_memory_shares(limits: LimitSettings) -> LimitSettings:
-    """Return the limits with `memory_bytes` resolved, and with defaults above their share lowered to it.
+def with_memory_shares(limits: LimitSettings, workers: int = 1) -> LimitSettings:
+    """Return the limits of each of a node's processes: `memory_bytes` resolved, and defaults lowered to their share.
 
     Raises:
         ConfigError: `memory_bytes` is too small, or `cache_bytes` does not fit in it.
     """
-    limit_bytes = limits.memory_bytes or max(round(HOST_SHARE * host_memory_bytes()), MEMORY_BYTES_MIN)
+    node_bytes = limits.memory_bytes or max(round(HOST_SHARE * host_memory_bytes()), MEMORY_BYTES_MIN)
+    limit_bytes = node_bytes // workers
+    if limit_bytes < MEMORY_BYTES_MIN and workers > 1:
+        raise ConfigError(
+            f"workers {workers}: each needs {MEMORY_BYTES_MIN >> 20} MiB, but memory_bytes allows {node_bytes >> 20} "
+            "MiB in all"
+        )
     if limit_bytes < MEMORY_BYTES_MIN:
         raise ConfigError(f"memory_bytes: must be 0 or at least {MEMORY_BYTES_MIN}")
     defaults = LimitSettings()

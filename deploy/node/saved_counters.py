@@ -18,9 +18,12 @@ FILE_NAME = "pg_stat"
 
 
 def save_counters(services: Services, directory: Path) -> None:
-    """Write the counters to the data directory, unless the node is a stateless gateway. A failure is logged."""
-    if services.backend.remote is None:
-        counters = services.view.sizes.saved_writes(), services.sessions.counts
+    """Write the counters to the data directory, unless the node is a stateless gateway. A failure is logged.
+
+    A worker leaves out the row writes, which its main process has counted too.
+    """
+    if services.backend.remote is None or services.region.main:
+        counters = None if services.region.main else services.view.sizes.saved_writes(), services.sessions.counts
         try:
             replace_file(directory / FILE_NAME, msgspec.msgpack.encode(counters))
         except OSError as error:
@@ -28,15 +31,17 @@ def save_counters(services: Services, directory: Path) -> None:
 
 
 def load_counters(services: Services, directory: Path) -> None:
-    """Read and delete what `save_counters` wrote, before the first session starts. A failure is logged."""
+    """Add and delete what `save_counters` wrote. A failure is logged."""
     try:
         content = (directory / FILE_NAME).read_bytes()
         (directory / FILE_NAME).unlink()
-        writes, counts = msgspec.msgpack.decode(content, type=tuple[SavedWrites, dict[int, DatabaseCounts]])
+        writes, counts = msgspec.msgpack.decode(content, type=tuple[SavedWrites | None, dict[int, DatabaseCounts]])
     except FileNotFoundError:
         return
     except (OSError, msgspec.DecodeError) as error:
         logger.warning("could not load the statistics counters: %s", error)
     else:
-        services.view.sizes.restore_writes(writes)
-        services.sessions.counts.update(counts)
+        if writes is not None:
+            services.view.sizes.restore_writes(writes)
+        for database, saved in counts.items():
+            services.sessions.counts_of(database).add(saved)

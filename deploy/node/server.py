@@ -13,6 +13,8 @@
 | storage node                   | `storage_part.StoragePart`  |                          |
 | stateless gateway              | `gateway_sql.GatewayClient` | `gateway_sql.GatewaySql` |
 
+With `workers`, the node also starts stateless gateways in processes of their own (`deploy.node.workers`).
+
 A node imports only the parts that it runs. No module outside this package knows how they are wired together.
 
 **What stops a node.** Any NodeFatal does, whether it is raised in the journal (a failed fsync, a damaged file) or by a
@@ -50,6 +52,7 @@ from deploy.data_directory import (
     LOCK_NAME,
     SCRATCH_PREFIX,
     VERIFY_PREFIX,
+    WORKERS_NAME,
     lock,
     make_private,
     refuse_other_role,
@@ -60,6 +63,7 @@ from deploy.debug.node_state import Picture, capture_node_state
 from deploy.monitoring.diagnostics import NO_STORAGE_NODE, problems_of, storage_problems
 from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.metric_history import MetricHistory, read_counters
+from deploy.monitoring.samples import Samples, total
 from deploy.monitoring.status import GatewayStatus, NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
 from deploy.node.client_tls import RENEWAL_CHECK_SECONDS, load_tls
@@ -70,6 +74,8 @@ from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
 from deploy.node.memory import with_memory_shares
 from deploy.node.process import encryption_problems, kms_key_in_use
+from deploy.node.workers.messages import Setup
+from deploy.node.workers.network import LocalNetwork
 from deploy.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
@@ -87,6 +93,7 @@ from storage.view import StorageView
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
     from deploy.node.sql_part import SqlPart
+    from deploy.node.workers.supervisor import WorkerProcesses
     from frontend.services.node_state import Services
     from frontend.wire.handover import Client
     from frontend.wire.listener import Listener
@@ -104,11 +111,13 @@ class Node:
             opens no port for clients: the service passes them (`adopt`). Its admin API is a Unix socket in
             `pg_socket_directory`.
         network: Replaces the host's network if `environment` is None.
+        worker: Makes this a worker process of another node. It then has no port for clients and no admin API.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
         journal: The journal part, once `start` has been called.
         sql: The SQL part, or None if the node has none or has not got that far.
+        workers: The node's worker processes, or None if it has none or has not got that far.
         http_port: The HTTP port, once started.
         http: None until the first HTTP connection.
     """
@@ -122,17 +131,24 @@ class Node:
         *,
         hosted_as: int = 0,
         network: Network | None = None,
+        worker: Setup | None = None,
     ) -> None:
-        self.config = config = msgspec.structs.replace(config, limits=with_memory_shares(config.limits))
+        limits = with_memory_shares(config.limits, config.node.workers)
+        self.config = config = msgspec.structs.replace(config, limits=limits)
+        if worker is not None and worker.socket_directory is not None:
+            network = LocalNetwork(worker.socket_directory)
+        elif config.node.workers > 1 and not config.node.members:
+            network = LocalNetwork(Path(config.node.data_directory, WORKERS_NAME))
         self._faults = (
             Faults(Path(config.consensus.faults_file), config.node.peers) if config.consensus.faults_file else None
         )
         self._context = NodeContext(
-            config, environment or _environment(config.consensus, self._faults, network), self._fail, hosted_as
+            config, environment or _environment(config.consensus, self._faults, network), self._fail, hosted_as, worker
         )
         self.stopped = asyncio.Event()
         self.fatal: BaseException | None = None
         self.sql: SqlPart | None = None
+        self.workers: WorkerProcesses | None = None
         self.http_port = 0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
@@ -210,7 +226,7 @@ class Node:
         began = time.perf_counter()
         access = load_access(config)
         journal_of, sql_of = _import_parts(config)
-        if not (context.hosted_as or (directory / LOCK_NAME).exists()):
+        if not (context.hosted_as or context.worker or (directory / LOCK_NAME).exists()):
             await _check_ports(config)
         directory.mkdir(0o700, parents=True, exist_ok=True)
         context.disk.measure()  # the first write may need the space of the ballast file
@@ -221,6 +237,7 @@ class Node:
         make_private(directory)
         for left in directory.glob(f"{VERIFY_PREFIX}*"):  # `boreal verify` was killed, and erasure would miss its copy
             shutil.rmtree(left, ignore_errors=True)
+        self._prepare_workers_directory()
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
         context.peer_tls = _peer_tls(config.node)
         if self._faults is not None:
@@ -250,24 +267,50 @@ class Node:
             control.erasure = partial(request_erasure, journal)
         if journal.placer is not None:
             context.spawn(_sweep_scratch_directories(directory))
-        url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
-        control.open(url)
-        self._closing.callback(control.close)
+        url = ""
+        if context.worker is None:
+            url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
+            control.open(url)
+            self._closing.callback(control.close)
         await journal.join()
         if self.sql is not None:
-            pg_host = await self.sql.listen(self._admission, self._tls)
-            control.open(url, pg_host, self.pg_port)
-            self.sql.run()
+            pg_host = await self._serve_sql(self.sql)
+            if url:
+                control.open(url, pg_host, self.pg_port)
         journal.run()
         context.spawn(Eraser(journal, self.sql).run())
+        if self.workers is not None:
+            await self.workers.start()
         self._is_serving = True
         if config.local_ca_directory is not None:
             context.spawn(self._renew_certificates())
         context.spawn(self.memory.run())
-        context.spawn(self.history.run(lambda: read_counters(journal.position, self.services)))
+        context.spawn(self.history.run(lambda: read_counters(journal.position, self.services, self.worker_samples())))
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
+
+    def _prepare_workers_directory(self) -> None:
+        """Delete what the workers of a killed node have left, which erasure would miss. Raises OSError."""
+        directory = self._context.directory / WORKERS_NAME
+        if directory.exists():
+            shutil.rmtree(directory)
+        if self.config.node.workers > 1:
+            directory.mkdir(0o700)
+            self._closing.callback(shutil.rmtree, directory, ignore_errors=True)
+
+    async def _serve_sql(self, sql: SqlPart) -> str:
+        """Start accepting clients, and return the result of `SqlPart.listen`."""
+        node = self.config.node
+        if not node.members or node.workers > 1:  # the workers of a killed node have died with it
+            await self.journal.revoke_leases(lambda name: not node.members or name.startswith(f"{node.name}/"))
+        pg_host = await sql.listen(self._admission, self._tls)
+        sql.run()
+        if node.workers > 1:
+            from deploy.node.workers.supervisor import WorkerProcesses
+
+            self.workers = WorkerProcesses(self.journal, sql)
+        return pg_host
 
     async def stop(self, *, has_quorum: bool = True) -> None:
         """Drain and stop the node.
@@ -289,7 +332,8 @@ class Node:
         if self.http is not None:
             await self.http.drain()
         if self.sql is not None:
-            await self.sql.drain()
+            await asyncio.gather(self.sql.drain(), *([self.workers.stop()] if self.workers is not None else []))
+            await self.sql.save_statistics()
             if has_quorum:
                 await self.sql.commit_local_state()
         await self._closing.aclose()
@@ -317,6 +361,8 @@ class Node:
 
     def _use_tls(self, tls: ServerTls | None) -> None:
         self._tls = tls
+        if self.workers is not None:
+            self.workers.reload()
         if self.listener is not None:
             self.listener.tls = tls
         if self.http is not None:
@@ -396,6 +442,10 @@ class Node:
             each.close()
 
     # ── status ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def worker_samples(self) -> list[Samples]:
+        """Return the metrics of the worker processes, which are up to a second old."""
+        return self.workers.samples() if self.workers is not None else []
 
     @property
     def login_count(self) -> int:
@@ -486,6 +536,12 @@ class Node:
             *problems_of(status, certificate_expiry_times(config), backup),
         ]
         status.problems += self.memory.problems()
+        if self.workers is not None:
+            status.sessions += round(total(self.worker_samples(), "boreal_sessions"))
+            status.transactions_open += round(total(self.worker_samples(), "boreal_transactions_open"))
+            if status.ready and (missing := self.workers.missing):
+                numbers = ", ".join(map(str, missing))
+                status.problems.append(f"These workers take no new clients: {numbers}. The log has the reason.")
         return status
 
     async def _diagnostic_state(self) -> Picture:

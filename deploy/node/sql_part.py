@@ -32,6 +32,7 @@ from deploy.node.journal_part import JournalPart
 from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE
 from deploy.node.saved_counters import load_counters, save_counters
 from deploy.node.usage_saver import UsageSaver
+from deploy.node.workers.messages import process_name
 from frontend.access.memberships import LoggedIn
 from frontend.columnar.files import ColumnFiles
 from frontend.evaluation import large_values
@@ -51,6 +52,7 @@ from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.system.activity import serve_activity
+from frontend.session.system.node_statistics import serve_statistics
 from frontend.session.system.pg_locks import serve_lock_views
 from frontend.settings.profiles import PROFILES
 from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
@@ -120,8 +122,11 @@ class SqlPart(ABC):
         self.services = services = self._build_services(backend, workers, watchdog, has_tls)
         journal.oldest_snapshot = services.oldest_snapshot
         self._usage_saver = UsageSaver(services.usage)
-        services.statement_statistics.load(context.directory / STATEMENTS_NAME)
-        load_counters(services, context.directory)
+        self.load_statistics(context.directory)
+        if (worker := context.worker) is not None:
+            services.started_us, services.region.main = worker.started_us, self.config.node.name
+        count = self.config.node.workers if worker is None else worker.process_count
+        services.region.siblings = {process_name(self.config.node.name, each) for each in range(count)} - {journal.name}
         self._watch(watchdog)
         context.closing.callback(services.index_builds.stop)  # before the watchdog and the workers
         self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
@@ -169,11 +174,12 @@ class SqlPart(ABC):
 
     def _build_services(self, backend: Backend, workers: WorkerPool, watchdog: Watchdog, has_tls: bool) -> Services:
         config, node, limits, directory = self.config, self.config.node, self.config.limits, self.context.directory
+        reserve_bytes = (self.context.worker or self.context.disk).reserve_bytes
         overflow = Overflow(
             directory / "transactions",
             limits.transaction_bytes_max,
             limits.transaction_memory_bytes,
-            self.context.disk.reserve_bytes * 5 // 4,  # a statement that spills fails before commits do
+            reserve_bytes * 5 // 4,  # a statement that spills fails before commits do
         )
         temporary_directory = directory / "temporary"
         # Leftovers exist only on file systems without unnamed temporary files.
@@ -213,7 +219,7 @@ class SqlPart(ABC):
                 "ssl_ca_file": config.access.tls_client_ca_file,
             },
             cluster=node.cluster,
-            is_alone=not node.members,
+            is_alone=node.is_alone,
             profile=profile,
             column_files=column_files,
             slot_bytes_max=config.retention.slot_bytes_max,
@@ -227,6 +233,7 @@ class SqlPart(ABC):
         self.context.memory.cache_ids, self.context.memory.shed = services.columns.process_ids, services.columns.shed
         self.context.closing.push_async_callback(services.columns.close)
         serve_activity(services)
+        serve_statistics(services)
         serve_lock_views(services)
         serve_lock_waits(services)
         return services
@@ -271,7 +278,7 @@ class SqlPart(ABC):
             cluster_id=config.cluster_id,
         )
         self.context.closing.push_async_callback(self.listener.drain, 0.0)
-        if self.context.hosted_as:
+        if self.context.hosted_as or self.context.worker is not None:
             self.port = config.ports.pg_port
         else:
             with naming("pg_port", config.ports.pg_port):
@@ -286,7 +293,7 @@ class SqlPart(ABC):
 
     async def _listen_locally(self, listener: Listener) -> str:
         """Listen on the Unix socket and return its directory, or "" if there is no socket."""
-        if (path := _unix_socket_path(self.config, self.port)) is None:
+        if self.context.worker is not None or (path := _unix_socket_path(self.config, self.port)) is None:
             return ""
         with naming("pg_socket_directory", str(path.parent)):
             await listener.start_unix(str(path))
@@ -337,9 +344,9 @@ class SqlPart(ABC):
     async def _analyze(self, services: Services) -> None:
         """Keep the planner's table statistics up to date, and delete obsolete files of saved columns."""
         cluster = (
-            Cluster(services.backend.journal, services.backend.next_transaction_id, self.leads)
-            if self.config.node.members
-            else None
+            None
+            if self.config.node.is_alone
+            else Cluster(services.backend.journal, services.backend.next_transaction_id, self.leads)
         )
         analyst = AutoAnalyze(services.view, services.statistics, self._journal.lifetime.in_background, cluster)
         while True:
@@ -360,7 +367,7 @@ class SqlPart(ABC):
         while True:
             self._keep_number()
             self._clean_up_after_members()
-            if self.config.node.members and self.is_in_charge():
+            if self.is_in_charge():  # a node that is alone may have had workers before
                 expiry.poll()
                 services.slots.disown_all(partial(has_left, services.view))
             self._keep_conflicts_since(services.oldest_changing_snapshot())
@@ -424,10 +431,18 @@ class SqlPart(ABC):
             status.cluster.read_path = services.backend.reads.path
 
     async def drain(self) -> None:
-        """Give open transactions `drain_seconds` to finish, then save the statistics."""
-        services = self.services
+        """Give open transactions `drain_seconds` to finish."""
         if self.listener is not None:
             await self.listener.drain(self.config.lifecycle.drain_seconds)
+
+    def load_statistics(self, directory: Path) -> None:
+        """Add the statistics that an earlier process or a worker has saved in its directory, and delete their files."""
+        self.services.statement_statistics.load(directory / STATEMENTS_NAME)
+        load_counters(self.services, directory)
+
+    async def save_statistics(self) -> None:
+        """Save the usage and the statistics, after `drain`."""
+        services = self.services
         await self._usage_saver.save()
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
         save_counters(services, self.context.directory)

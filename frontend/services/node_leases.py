@@ -28,7 +28,7 @@ import msgspec
 from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.errors import BorealError
-from journal.event import Outcome, Proposal, Verdict, WriteKind
+from journal.event import Outcome, Proposal, Verdict, Write, WriteKind
 from journal.proposals.transaction_ids import LEASED_NODES, TransactionIds
 from journal.raft.transport import RECORD_FORMAT
 from storage.encoding import keys
@@ -109,6 +109,12 @@ def _held(view: StorageView) -> Iterator[tuple[int, LeaseRow, int]]:
 def _change(view: StorageView, txid: int, number: int, row: LeaseRow) -> Proposal:
     """Return a proposal that writes the row, and conflicts if the view does not have its newest version."""
     return Proposal(txid, view.snapshot, [(_key(number), _encode(row), int(WriteKind.UPDATE))])
+
+
+def revocations(view: StorageView, has_ended: Callable[[str], bool]) -> list[Write]:
+    """Return the writes that free the numbers of the gateways whose names `has_ended` accepts."""
+    ended = [(number, row) for number, row, _ in _held(view) if has_ended(row.name)]
+    return [(_key(number), _encode(LeaseRow(row.mark_us)), int(WriteKind.UPDATE)) for number, row in ended]
 
 
 def has_left(view: StorageView, number: int) -> bool:

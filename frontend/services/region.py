@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from functools import partial
 from typing import Any
 
@@ -86,6 +86,8 @@ class Region:
         links: The channels to the other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
+        siblings, main: If this is one of a node's several processes (`workers`), the names of the others, and that of
+            the main process unless it is this one. Otherwise both are empty.
     """
 
     def __init__(
@@ -103,6 +105,8 @@ class Region:
         self.links: dict[str, Channel] = {}
         self.coordinator: Channel | None = None
         self.lost_at: dict[str, float] = {}
+        self.siblings: Set[str] = frozenset()
+        self.main = ""
         self._endpoint = endpoint
         self._roster = roster
         self._monotonic = monotonic
@@ -136,6 +140,7 @@ class Region:
         *,
         seconds_max: float | None = None,
         is_final: Callable[[Result], bool] = lambda reply: False,
+        among: Set[str] | None = None,
     ) -> None:
         """Send a request to all other live nodes, and call `done` with the replies by node name.
 
@@ -144,10 +149,12 @@ class Region:
         Args:
             seconds_max: Leave out the nodes that have not replied after this time.
             is_final: Checks whether a reply makes the remaining ones unnecessary.
+            among: Ask only the nodes with these names.
         """
         replies: dict[str, Result] = {}
         awaited: dict[Channel, int] = {}
-        if not self.links:
+        links = {name: link for name, link in self.links.items() if among is None or name in among}
+        if not links:
             done(replies)
             return
 
@@ -166,7 +173,7 @@ class Region:
                 finish()
 
         timer = None if seconds_max is None else asyncio.get_running_loop().call_later(seconds_max, finish)
-        for name, link in self.links.items():
+        for name, link in links.items():
             awaited[link] = link.request(kind, body, partial(replied, name, link))
 
     # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from frontend.errors import SqlError
@@ -84,6 +84,11 @@ class DatabaseCounts:
     sessions: int = 0
     temporary_bytes: int = 0
     temporary_files: int = 0
+
+    def add(self, other: DatabaseCounts) -> None:
+        """Add `other` to these counters."""
+        for name, count in asdict(other).items():
+            setattr(self, name, getattr(self, name) + count)
 
 
 class SessionRegistry:

@@ -12,6 +12,7 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -36,9 +37,6 @@ KNOWN_CHARACTERS_MAX = 4000
 TOOL_MARKS = ("/* boreal console */ ", "/* boreal mcp */ ")
 """The only comments that entries keep. The console and the MCP server use them to leave out their own statements."""
 
-_SAVED = ("text", "calls", "mean", "squares", "shortest", "longest", "cpu_seconds", "bytes_read", "bytes_written")
-_SavedTimings = tuple[str, int, float, float, float, float, float, int, int]
-
 logger = logging.getLogger(__name__)
 
 
@@ -46,6 +44,22 @@ class _Key(NamedTuple):
     role: int
     database: int
     text: str
+
+
+class _Totals(NamedTuple):
+    text: str
+    calls: int
+    mean: float
+    squares: float
+    shortest: float
+    longest: float
+    cpu_seconds: float
+    bytes_read: int
+    bytes_written: int
+
+
+Entry = tuple[_Key, _Totals]
+"""A statement's statistics as they are saved, or sent to another process."""
 
 
 @dataclass(eq=False, slots=True)
@@ -84,13 +98,24 @@ class StatementTimings:
             return
         mean = sum(runs) / count
         squares = (1000 * math.dist(runs, [mean] * count)) ** 2
-        apart, calls = 1000 * mean - self.mean, self.calls + count
+        self._add(count, 1000 * mean, squares, 1000 * min(runs), 1000 * max(runs))
+        runs.clear()
+
+    def merge(self, other: _Totals) -> None:
+        """Add the executions that another process has counted."""
+        if other.calls:
+            self._add(other.calls, other.mean, other.squares, other.shortest, other.longest)
+        self.cpu_seconds += other.cpu_seconds
+        self.bytes_read += other.bytes_read
+        self.bytes_written += other.bytes_written
+
+    def _add(self, count: int, mean: float, squares: float, shortest: float, longest: float) -> None:
+        apart, calls = mean - self.mean, self.calls + count
         self.squares += squares + apart * apart * self.calls * count / calls
         self.mean += apart * count / calls
         self.calls = calls
-        self.shortest = min(self.shortest, 1000 * min(runs))
-        self.longest = max(self.longest, 1000 * max(runs))
-        runs.clear()
+        self.shortest = min(self.shortest, shortest)
+        self.longest = max(self.longest, longest)
 
     def close(self) -> None:
         """Invalidate the entry by filling `latest`, so that sessions that hold it look the statement up again."""
@@ -173,25 +198,32 @@ class StatementStatistics:
                 dpus(times.cpu_seconds, times.bytes_read, times.bytes_written, is_multi_region=is_multi_region),
             )
 
+    def entries(self) -> list[Entry]:
+        """Return all statistics, for `merge`."""
+        self._gather()
+        return [(key, _Totals(*attrgetter(*_Totals._fields)(times))) for key, times in self._times.items()]
+
+    def merge(self, entries: list[Entry]) -> None:
+        """Add the statistics of another process. Beyond `STATEMENTS_MAX` entries, evict the least executed."""
+        for key, totals in entries:
+            self._times.setdefault(key, StatementTimings(totals.text)).merge(totals)
+        while len(self._times) > STATEMENTS_MAX:
+            self._evict()
+
     def save(self, file: Path) -> None:
         """Write the entries to a file, if there are any, for a node that stops. A failure is logged."""
-        self._gather()
-        entries = [(key, [getattr(times, name) for name in _SAVED]) for key, times in self._times.items()]
         try:
-            if entries:
+            if entries := self.entries():
                 replace_file(file, msgspec.msgpack.encode(entries))
         except OSError as error:
             logger.warning("could not save pg_stat_statements: %s", error)
 
     def load(self, file: Path) -> None:
-        """Read what `save` wrote, and delete the file, so that a crash cannot undo a reset. A failure is logged."""
+        """Add what `save` wrote, and delete the file, so that a crash cannot undo a reset. A failure is logged."""
         try:
             content = file.read_bytes()
             file.unlink()
-            for key, values in msgspec.msgpack.decode(content, type=list[tuple[_Key, _SavedTimings]]):
-                times = self._times[key] = StatementTimings("")
-                for name, value in zip(_SAVED, values, strict=True):
-                    setattr(times, name, value)
+            self.merge(msgspec.msgpack.decode(content, type=list[Entry]))
         except FileNotFoundError:
             return
         except (OSError, ValueError, msgspec.DecodeError) as error:

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
@@ -184,14 +185,12 @@ def point_now(tail: JournalTailer) -> ConsistentPoint:
     return ConsistentPoint(frontier.position, frontier.commit_ts, lsn_of(tail.log, frontier.position + 1))
 
 
+@dataclass(slots=True)
 class SlotCounters:
     """The transactions and event bytes that this node has sent from a slot since the node started."""
 
-    __slots__ = ("byte_count", "transaction_count")
-
-    def __init__(self) -> None:
-        self.transaction_count = 0
-        self.byte_count = 0
+    transaction_count: int = 0
+    byte_count: int = 0
 
 
 class Slots:

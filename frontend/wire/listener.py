@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from typing import cast
 
 from frontend.errors import SqlError
 from frontend.wire.auth.admission import Authenticator
@@ -52,6 +53,8 @@ class Listener:
 
     Attributes:
         admitted_count: The number of clients that have authenticated so far.
+        hand_over: Passes a copy of an accepted socket to another process of the node, or returns False.
+        share_count: Takes the number of this listener's sessions at each change, and returns that of the whole node.
     """
 
     def __init__(
@@ -68,6 +71,8 @@ class Listener:
     ) -> None:
         self.cluster_id = cluster_id
         self.admitted_count = 0
+        self.hand_over: Callable[[socket.socket], bool] | None = None
+        self.share_count: Callable[[int], int] = lambda count: count
         self.factory = factory
         self.admission = admission or Authenticator()
         self.awaits_roles = awaits_roles
@@ -97,7 +102,7 @@ class Listener:
         """
         self._shares_port = shared
         server = await asyncio.get_running_loop().create_server(
-            lambda: StartupHandler(self), host, port, backlog=BACKLOG, reuse_port=shared or None
+            self._accepted, host, port, backlog=BACKLOG, reuse_port=shared or None
         )
         self._servers.append(server)
         return int(server.sockets[0].getsockname()[1])
@@ -105,12 +110,15 @@ class Listener:
     async def start_unix(self, path: str) -> None:
         """Listen on a Unix socket. libpq expects the path <directory>/.s.PGSQL.<port>."""
         loop = asyncio.get_running_loop()
-        server = await loop.create_unix_server(lambda: StartupHandler(self), path, backlog=BACKLOG)
+        server = await loop.create_unix_server(self._accepted, path, backlog=BACKLOG)
         Path(path).chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         self._servers.append(server)
 
-    async def adopt(self, accepted: socket.socket, client: Client) -> None:
-        """Serve a connection that another process has accepted."""
+    def _accepted(self) -> asyncio.Protocol:
+        return StartupHandler(self) if self.hand_over is None or self.draining else _HandOver(self, self.hand_over)
+
+    async def adopt(self, accepted: socket.socket, client: Client | None) -> None:
+        """Serve a connection that another process has accepted. `client` is None if the socket is the client's own."""
         await asyncio.get_running_loop().connect_accepted_socket(lambda: StartupHandler(self, client), accepted)
 
     async def drain(self, seconds_max: float) -> int:
@@ -179,7 +187,7 @@ class Listener:
 
     def _connection_limit_error(self, user: str) -> str:
         """Return PostgreSQL's error message if the newly added connection exceeds a limit, otherwise ""."""
-        free = self.limits.connection_count_max - len(self.connections)
+        free = self.limits.connection_count_max - self.share_count(len(self.connections))
         if free < 0:
             return "sorry, too many clients already"
         if free < self.limits.superuser_reserved_count and not self.admission.roles.is_superuser(user):
@@ -196,7 +204,23 @@ class Listener:
 
     def _lost(self, connection: PostgresConnection) -> None:
         self.connections.discard(connection)
+        self.share_count(len(self.connections))
         if self._write_batcher is not None:
             self._write_batcher.forget(connection)
         if not self.connections:
             self._all_left.set()
+
+
+class _HandOver(asyncio.Protocol):
+    """The protocol of a new connection until it is decided which process serves it. It reads nothing."""
+
+    def __init__(self, listener: Listener, hand_over: Callable[[socket.socket], bool]) -> None:
+        self._listener = listener
+        self._hand_over = hand_over
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        if self._hand_over(transport.get_extra_info("socket")):
+            cast(asyncio.Transport, transport).abort()  # this closes only this process's descriptor
+        else:
+            transport.set_protocol(handler := StartupHandler(self._listener))
+            handler.connection_made(transport)

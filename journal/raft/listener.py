@@ -64,10 +64,10 @@ class PeerListener:
                     self._pending.displace()
                     await asyncio.sleep(_SHORTAGE_SECONDS)
                     continue
-                self.adopt(connected, address[0])
+                self.adopt(connected, address[0] if address else "")
 
     def adopt(self, connected: socket.socket, address: str) -> None:
-        """Serve an accepted non-blocking socket that comes from the IP address `address`."""
+        """Serve an accepted non-blocking socket that comes from the IP address `address`, or "" if it is local."""
         if self._is_closed:
             connected.close()
             return

@@ -5,7 +5,8 @@ therefore needs no connection setup, and requests that are open at the former me
 
 Among the members that are ready and have the events that the client needs, it prefers those of its own region, then
 those that do not lead, then the first by name. The clients of a region thus use the same member, and a storage node
-receives an event at the same time as the gateway that will ask for its rows.
+receives an event at the same time as the gateway that will ask for its rows. A member's worker process has
+the member's name, and prefers that member to all others.
 """
 
 from __future__ import annotations
@@ -116,8 +117,15 @@ class Links:
 
     def best(self, position: int | None) -> Channel | None:
         """Return the channel to the preferred ready member whose event log begins at or before `position`."""
+        own = self._endpoint
         ready = [
-            (link.channel.region != self._endpoint.region, link.status.leader == link.name, link.name, link.channel)
+            (
+                link.name != own.name,
+                link.channel.region != own.region,
+                link.status.leader == link.name,
+                link.name,
+                link.channel,
+            )
             for link in self.all.values()
             if link.is_ready and link.channel and link.status
             if position is None or link.status.first_position <= position

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import TYPE_CHECKING
 
 from frontend.services.region import ANSWER_SECONDS_MAX
@@ -13,7 +13,12 @@ if TYPE_CHECKING:
 
 
 def ask_region(
-    client: Client, kind: Kind[Body, Result], body: Body, is_final: Callable[[Result], bool] = lambda reply: False
+    client: Client,
+    kind: Kind[Body, Result],
+    body: Body,
+    is_final: Callable[[Result], bool] = lambda reply: False,
+    *,
+    among: Set[str] | None = None,
 ) -> dict[str, Result]:
     """Send a request to all other live nodes of the region, wait, and return their replies by node name.
 
@@ -23,12 +28,13 @@ def ask_region(
 
     Args:
         is_final: Checks whether a reply makes the remaining ones unnecessary.
+        among: Ask only the nodes with these names.
 
     Raises:
         SqlError: The statement was canceled or timed out.
     """
     tasks, region = client.tasks, client.services.region
-    expected = {*region.links, *region.lost_at}
+    expected = {name for name in (*region.links, *region.lost_at) if among is None or name in among}
     found: list[dict[str, Result]] = []
     is_waiting = False
 
@@ -37,7 +43,7 @@ def ask_region(
         if is_waiting:
             tasks.wake()
 
-    region.ask_all(kind, body, done, seconds_max=ANSWER_SECONDS_MAX, is_final=is_final)
+    region.ask_all(kind, body, done, seconds_max=ANSWER_SECONDS_MAX, is_final=is_final, among=among)
     is_waiting = True
     try:
         while not found:

@@ -33,7 +33,7 @@ from frontend.evaluation.system_information import (
 )
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
-from frontend.session.system import pg_locks, webhook_functions
+from frontend.session.system import node_statistics, pg_locks, webhook_functions
 from frontend.session.system.activity import RegionActivity, session_row
 from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.node_calls import runs_in_node, waits_in_node
@@ -301,22 +301,10 @@ class SessionInformation:
         """Return the usage of the fullest notification queue on this node, from 0 to 1."""
         return self._client.services.notifications.used
 
+    @runs_in_node
     def database_activity(self, database: int) -> DatabaseActivity:
         """Return the activity counters of the database with this OID (pg_stat_database)."""
-        services = self._client.services
-        catalog = services.view.catalogs.of(database)
-        if catalog is None:
-            return DatabaseActivity()
-        counts = services.sessions.counts_of(database)
-        return DatabaseActivity(
-            counts.committed,
-            counts.rolled_back,
-            counts.sessions,
-            services.row_locks.deadlocks[database],
-            counts.temporary_files,
-            counts.temporary_bytes,
-            *services.view.sizes.row_writes_in(catalog),
-        )
+        return node_statistics.database_activity(self._client, database)
 
     @runs_in_node
     def locks(self) -> list[LockRow]:
@@ -470,6 +458,7 @@ class SessionInformation:
         return list(self._slot_rows())
 
     def _slot_rows(self) -> Iterator[SlotRow]:
+        counters = node_statistics.slot_counters(self._client)
         services = self._client.services
         slots, retention, now_us = services.slots, services.slot_retention, time.time_ns() // 1000
         streaming = {
@@ -481,7 +470,7 @@ class SessionInformation:
             confirmed = slot.confirmed_lsn
             if slot.name in streaming:
                 confirmed = max(confirmed, streaming[slot.name].flushed_lsn)
-            counted = slots.counters[slot.name]
+            counted = counters[slot.name]
             is_kept = retention is not None and not slot.lost
             yield SlotRow(
                 slot.name,
@@ -557,8 +546,14 @@ class SessionInformation:
 
     def statements(self) -> Iterator[StatementRow]:
         """Return the rows of pg_stat_statements."""
-        services = self._client.services
-        return services.statement_statistics.rows(is_multi_region=services.usage.is_multi_region())
+        if self._client.services.region.siblings:
+            return iter(self.node_statements())
+        return node_statistics.statements(self._client)
+
+    @runs_in_node
+    def node_statements(self) -> list[StatementRow]:
+        """Implement `statements` for a node with several processes."""
+        return list(node_statistics.statements(self._client))
 
     def usage(self) -> Iterator[UsageHour]:
         """Return the usage of all nodes, hour by hour."""
@@ -568,11 +563,20 @@ class SessionInformation:
         """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
         if (worker_side := self._client.replies.worker_side) is not None:
             worker_side.ask("system", "reset_statements", role, database, number)
-        self._client.services.statement_statistics.reset(role, database, number)
+            self._client.services.statement_statistics.reset(role, database, number)
+        else:
+            node_statistics.reset_statements(self._client, role, database, number)
 
     def table_activity(self, table: Table) -> TableActivity:
         """Return the table's row activity counters."""
+        if self._client.services.region.main and not is_temporary(table.oid):
+            return self.node_table_activity(table)
         return self._client.services.statistics.activity(table)
+
+    @runs_in_node
+    def node_table_activity(self, table: Table) -> TableActivity:
+        """Implement `table_activity` in a node's worker process."""
+        return node_statistics.table_activity(self._client, table)
 
     def column_values(self, table: Table) -> Iterator[ColumnValues]:
         """Yield the planner's statistics for each analyzed column of the table (pg_stats)."""

@@ -1,0 +1,112 @@
+"""The cumulative statistics of a whole node, whose processes (`workers`) each count what their own sessions do.
+
+A statement asks the node's other processes when it needs their counts, so its own earlier statements are always
+included. The functions wait for the answers, and so must not run in a forked worker if `Region.siblings` is not empty.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import chain
+from typing import TYPE_CHECKING
+
+from frontend.evaluation.system_information import DatabaseActivity, StatementRow, TableActivity
+from frontend.services.statement_statistics import Entry, StatementStatistics
+from frontend.session.state.region_requests import ask_region
+from frontend.stream.slots import SlotCounters
+from journal.remote.channel import Kind
+from storage.catalog.objects import Table
+
+if TYPE_CHECKING:
+    from frontend.services.node_state import Services
+    from frontend.session.state.client import Client
+
+STATEMENT_PARTS = 8
+"""The statement statistics are fetched in this many parts, because all of them may not fit in one message."""
+
+_STATEMENTS = Kind[int, list[Entry]]("statement statistics")
+_RESET = Kind[tuple[int, int, int], bool]("reset statement statistics")
+_DATABASE = Kind[int, DatabaseActivity]("database activity")
+_TABLE = Kind[tuple[int, int], list[TableActivity]]("table activity")
+_SLOTS = Kind[int, dict[str, SlotCounters]]("slot counters")
+
+
+def serve_statistics(services: Services) -> None:
+    """Answer the requests that this module sends from the node's other processes."""
+    region, statistics = services.region, services.statement_statistics
+
+    def reset(role: int, database: int, number: int) -> bool:
+        statistics.reset(role, database, number)
+        return True
+
+    def statements_in(part: int) -> list[Entry]:
+        return [entry for entry in statistics.entries() if hash(entry[0]) % STATEMENT_PARTS == part]
+
+    def of_table(oid: int, storage: int) -> list[TableActivity]:
+        table = services.view.catalogs.find(oid)
+        return [services.statistics.activity(table)] if isinstance(table, Table) and table.storage == storage else []
+
+    region.serve(_STATEMENTS, lambda link, part, reply: reply(statements_in(part)))
+    region.serve(_RESET, lambda link, wanted, reply: reply(reset(*wanted)))
+    region.serve(_DATABASE, lambda link, database, reply: reply(_database_here(services, database)))
+    region.serve(_TABLE, lambda link, wanted, reply: reply(of_table(*wanted)))
+    region.serve(_SLOTS, lambda link, _, reply: reply(services.slots.counters))
+
+
+def statements(client: Client) -> Iterator[StatementRow]:
+    """Return the rows of pg_stat_statements."""
+    services = client.services
+    statistics = services.statement_statistics
+    if siblings := services.region.siblings:
+        entries = statistics.entries()
+        for part in range(STATEMENT_PARTS):
+            entries += chain.from_iterable(ask_region(client, _STATEMENTS, part, among=siblings).values())
+        statistics = StatementStatistics()
+        statistics.merge(entries)
+    return statistics.rows(is_multi_region=services.usage.is_multi_region())
+
+
+def reset_statements(client: Client, role: int, database: int, number: int) -> None:
+    """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
+    ask_region(client, _RESET, (role, database, number), among=client.services.region.siblings)
+    client.services.statement_statistics.reset(role, database, number)
+
+
+def database_activity(client: Client, database: int) -> DatabaseActivity:
+    """Return the counters of the database with this OID."""
+    others = ask_region(client, _DATABASE, database, among=client.services.region.siblings).values()
+    return DatabaseActivity(*map(sum, zip(_database_here(client.services, database), *others, strict=True)))
+
+
+def _database_here(services: Services, database: int) -> DatabaseActivity:
+    catalog = services.view.catalogs.of(database)
+    if catalog is None:
+        return DatabaseActivity()
+    counts = services.sessions.counts_of(database)
+    return DatabaseActivity(
+        counts.committed,
+        counts.rolled_back,
+        counts.sessions,
+        services.row_locks.deadlocks[database],
+        counts.temporary_files,
+        counts.temporary_bytes,
+        *(() if services.region.main else services.view.sizes.row_writes_in(catalog)),  # each process sees all writes
+    )
+
+
+def table_activity(client: Client, table: Table) -> TableActivity:
+    """Return a permanent table's counters in a worker, from the main process, which has counted for longer."""
+    main = client.services.region.main
+    found = ask_region(client, _TABLE, (table.oid, table.storage), among={main}).get(main)
+    return found[0] if found else client.services.statistics.activity(table)
+
+
+def slot_counters(client: Client) -> defaultdict[str, SlotCounters]:
+    """Return the counters of the replication slots by name."""
+    services, totals = client.services, defaultdict[str, SlotCounters](SlotCounters)
+    for counters in (*ask_region(client, _SLOTS, 0, among=services.region.siblings).values(), services.slots.counters):
+        for name, counted in counters.items():
+            totals[name].transaction_count += counted.transaction_count
+            totals[name].byte_count += counted.byte_count
+    return totals
