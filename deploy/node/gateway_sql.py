@@ -12,7 +12,8 @@ from deploy.monitoring.status import NodeStatus
 from deploy.node.client import Client, write_behind
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.sql_part import SqlPart
-from deploy.node.strong_reads import RemoteReads
+from deploy.node.strong_reads import RemoteReads, WorkerReads
+from deploy.node.workers.messages import SharedMemory
 from deploy.node.workers.tables import one_range
 from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in
@@ -21,6 +22,7 @@ from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
 from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
+from storage.optimizations import ENABLED
 from storage.ranges.gateway_view import GatewayView
 from storage.ranges.remote_log import RemoteEventLog
 from storage.view import Seed, StorageView
@@ -75,6 +77,9 @@ class GatewaySql(SqlPart):
         config, client, view, lease = part.config, part.client, part.view, part.lease
         self._part = part
         clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
+        reads, worker = RemoteReads(client), part.context.worker
+        if worker is not None and worker.socket_directory is not None and ENABLED.shared_position:
+            reads = WorkerReads(client, view, SharedMemory(worker.shared_file).position)
         backend = Backend(
             view=view,
             remote=part.remote,
@@ -83,7 +88,7 @@ class GatewaySql(SqlPart):
             next_transaction_id=lease.ids.next,
             several_ids=lease.ids.several,
             node_id=lease.number,
-            reads=RemoteReads(client),
+            reads=reads,
             stream=JournalTailer(part.log, view),
             region=Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us),
             hurry=partial(client.barrier, lambda _: None),

@@ -51,6 +51,7 @@ from frontend.session.protocol.memory_pressure import end_largest
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
+from frontend.session.state.open_transactions import serve_open_transactions
 from frontend.session.system.activity import serve_activity
 from frontend.session.system.node_statistics import serve_statistics
 from frontend.session.system.pg_locks import serve_lock_views
@@ -234,6 +235,7 @@ class SqlPart(ABC):
         self.context.closing.push_async_callback(services.columns.close)
         serve_activity(services)
         serve_statistics(services)
+        serve_open_transactions(services)
         serve_lock_views(services)
         serve_lock_waits(services)
         return services

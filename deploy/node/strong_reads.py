@@ -17,7 +17,8 @@ comparison contradicts them (`Reads.may_read_by_clock`).
 The clock path also asks the leader and uses whichever confirmation arrives first, since either is sufficient. With
 accurate clocks and a commit lead, the clock confirms the read before the request is even sent.
 
-A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`).
+A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`). A worker process of a
+single node asks only if it is behind its main process (`WorkerReads`).
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from journal.runtime.reads import Reads
 
 if TYPE_CHECKING:
     from journal.remote.client import JournalClient
+    from storage.view import StorageView
 
 ERROR_US_MAX = 10_000
 """A clock whose error bound exceeds this is not used for reads."""
@@ -146,18 +148,41 @@ class _PendingBarrier:
 
 
 class RemoteReads:
-    """Implements `frontend.evaluation.strong_reads.StrongReads` for a stateless gateway, which always has to ask."""
+    """Implements `frontend.evaluation.strong_reads.StrongReads` for a stateless gateway, which has to ask a member."""
 
-    waits = True
     path = "index"
     clock_trusted = False
 
     def __init__(self, client: JournalClient) -> None:
         self._client = client
 
+    @property
+    def waits(self) -> bool:
+        """Return True: only a member knows what has been committed."""
+        return True
+
     def barrier(self, done: BarrierDone) -> None:
         """Call `done` with None once this node has every commit acknowledged before this call, or else with 57P03."""
         self._client.barrier(lambda verdict: done(None if verdict is None else read_error(verdict)))
+
+
+class WorkerReads(RemoteReads):
+    """The same for a worker process of a single node. Its switch is `shared_position`.
+
+    Args:
+        position: Shared memory with the position of the main process's storage view. That process stores it before it
+            tells a client or a worker of the commit, so a worker that has reached it has every acknowledged commit.
+    """
+
+    def __init__(self, client: JournalClient, view: StorageView, position: memoryview) -> None:
+        super().__init__(client)
+        self._view = view
+        self._position = position
+
+    @property
+    def waits(self) -> bool:
+        """Check whether the main process has a commit that this one lacks. Hot path: once or twice per statement."""
+        return self._view.frontier.position < self._position[0]
 
 
 def _deliver(done: BarrierDone, verdict: Verdict | None) -> None:

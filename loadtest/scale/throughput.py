@@ -30,7 +30,7 @@ ROLES = ("gateways", "storage nodes", "leader", "other members")
 
 _COMMON = {"range_bytes_max": str(2 << 20), "busy_poll_us": "0"}  # polling would use up the quota
 _GATEWAY = {"roles": "frontend", "cache_bytes": str(1 << 20), **_COMMON}
-_PROGRESS = re.compile(r"progress: ([\d.]+) s, ([\d.]+) tps")
+PROGRESS = re.compile(r"progress: ([\d.]+) s, ([\d.]+) tps")
 _TOTALS = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)"
 
 
@@ -96,7 +96,7 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
         if each.returncode or "number of failed transactions: 0 " not in output:
             raise SystemExit(f"pgbench has failed:\n{output}")
     rate = sum(
-        statistics.mean(float(tps) for at, tps in _PROGRESS.findall(output) if began < float(at) - 0.5 < ended)
+        statistics.mean(float(tps) for at, tps in PROGRESS.findall(output) if began < float(at) - 0.5 < ended)
         for output in outputs
     )
     used = {name: (after[name] - before[name]) / (ended - began) for name in nodes}

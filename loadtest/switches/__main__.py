@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -68,7 +69,7 @@ class Result(NamedTuple):
 
     def row(self, switch: str) -> str:
         """Format the result as a row of a Markdown table."""
-        description, _, _, measure = self.workload
+        description, measure = self.workload.description, self.workload.measure
         unit = "MB" if measure == "peak memory" else "ms"
         note = "" if measure == "CPU time" else f" ({measure})"
         off, on, ratio = (f"{each:,.{2 if each < 10 else 0}f}" for each in self[1:])
@@ -76,7 +77,7 @@ class Result(NamedTuple):
 
 
 @contextmanager
-def node(tree: Path, data: Path, off: Sequence[str]) -> Iterator[Side]:
+def node(tree: Path, data: Path, off: Sequence[str], workers: int = 1) -> Iterator[Side]:
     """Run the source tree `tree` on a copy of the data directory, with the switches `off` disabled."""
     with tempfile.TemporaryDirectory(prefix="boreal-switches-") as copy:
         subprocess.run(["cp", "-a", "--sparse=always", f"{data}/.", copy], check=True)
@@ -86,6 +87,8 @@ def node(tree: Path, data: Path, off: Sequence[str]) -> Iterator[Side]:
             "BOREAL_HBA_FILE": f"{copy}/hba.conf",
             "BOREAL_PG_SOCKET_DIRECTORY": tempfile.gettempdir(),
         }
+        if workers > 1:  # an older commit does not know the setting
+            settings["BOREAL_WORKERS"] = str(workers)
         with boreal_server(start_command(tree), settings, Path(copy)) as target:
             side = Side(target)
             with side.sessions[True], side.sessions[False]:
@@ -200,9 +203,11 @@ def main() -> None:
         data = directory / "boreal"
         with loaded_servers(DATA_SET, load, directory, boreal_alone=True) as (loader,):
             wait_until_idle(loader)
-        on = stack.enter_context(node(tree, data, ()))
+        all_on = cache(lambda workers: stack.enter_context(node(tree, data, (), workers)))
         for group in [arguments.names] if arguments.standard else groups(arguments.names or [*WORKLOADS]):
-            with node(tree, data, group) as off:
+            workers = max(WORKLOADS[name].workers for name in group)
+            on = all_on(workers)
+            with node(tree, data, group, workers) as off:
                 if arguments.standard:
                     for workload in STANDARD:
                         print(compare(workload, off, on).row(",".join(group)), flush=True)

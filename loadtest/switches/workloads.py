@@ -55,12 +55,16 @@ Measure = Literal["CPU time", "peak memory", "longest wait of another session"]
 
 
 class Workload(NamedTuple):
-    """An operation to repeat, the statements (separated by ";") that prepare it, and what is measured."""
+    """An operation to repeat, the statements (separated by ";") that prepare it, and what is measured.
+
+    With two `workers`, the session that binds parameters on the server is at the second process.
+    """
 
     description: str
     operation: Operation
     setup: str = ""
     measure: Measure = "CPU time"
+    workers: int = 1
 
 
 _VALUES: dict[str, Callable[[Random], object]] = {
@@ -449,6 +453,9 @@ WORKLOADS: dict[str, Workload] = {
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",
     )._replace(measure="longest wait of another session"),
     "password_cache": Workload("login with a password", _log_in, "CREATE ROLE app LOGIN PASSWORD 'secret'"),
+    "shared_position": sql(
+        "customer by key, at a worker process", "SELECT * FROM customer WHERE id = {active}"
+    )._replace(workers=2),
 }
 
 SHARED_NODES = (

@@ -27,7 +27,7 @@ class Setup(NamedTuple):
         members: The journal's members, with the main process if it is one.
         tables: The main process if it has the tables, or None if storage nodes have them.
         socket_directory: The directory of the `LocalNetwork`, or None if the cluster's network is used.
-        counts_file: The file of the `ConnectionCounts`.
+        shared_file: The file of the `SharedMemory`.
         reserve_bytes: The free disk space at which the main process refuses writes.
         started_us: When the main process started, in microseconds since the Unix epoch.
     """
@@ -38,7 +38,7 @@ class Setup(NamedTuple):
     members: list[Peer]
     tables: Peer | None
     socket_directory: Path | None
-    counts_file: Path
+    shared_file: Path
     reserve_bytes: int
     started_us: int
 
@@ -56,21 +56,25 @@ def process_name(node_name: str, number: int) -> str:
     return f"{node_name}/{number}" if number else node_name
 
 
-class ConnectionCounts:
-    """Two integers for each process, in shared memory. Only that process writes them while it lives.
+class SharedMemory:
+    """Integers that the processes of a node read without a message. Each has one writer at a time.
 
     Attributes:
+        position: One element: the journal position of the main process's storage view, if that has the tables.
         sessions: By process number, the authenticated connections.
         balances: By process number, all open connections less those that the worker has ever received. The main
             process adds those that it has sent, and so also counts the ones that are on their way.
     """
 
-    BYTES_PER_PROCESS = 16
-
     def __init__(self, file: Path) -> None:
         with file.open("r+b") as opened:
             words = memoryview(mmap.mmap(opened.fileno(), 0)).cast("q")
-        self.sessions, self.balances = words[::2], words[1::2]
+        self.position, self.sessions, self.balances = words[:1], words[1::2], words[2::2]
+
+    @staticmethod
+    def size_bytes(process_count: int) -> int:
+        """Return the size that the file must have."""
+        return 8 + 16 * process_count
 
     def share(self, number: int, sessions: int) -> int:
         """Store the number of one process's sessions, and return that of all processes."""

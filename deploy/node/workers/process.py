@@ -14,7 +14,7 @@ from deploy.monitoring.metrics import worker_samples
 from deploy.node.exit_status import EXIT_FAILURE
 from deploy.node.process import prepare_process, tune_garbage_collection
 from deploy.node.server import Node
-from deploy.node.workers.messages import REPORT_SECONDS, ConnectionCounts, Report, Setup
+from deploy.node.workers.messages import REPORT_SECONDS, Report, Setup, SharedMemory
 from frontend.offload.channel import PICKLE, Channel
 from journal.errors import BorealError
 
@@ -64,7 +64,7 @@ class _Worker:
         self._listener = node.listener
         self._number = setup.number
         self._channel = channel
-        self._counts = ConnectionCounts(setup.counts_file)
+        self._shared = SharedMemory(setup.shared_file)
         self._received_count = 0
         self._listener.share_count = self._share_count
 
@@ -93,8 +93,8 @@ class _Worker:
         self._share_count(len(self._listener.connections))
 
     def _share_count(self, sessions: int) -> int:
-        self._counts.balances[self._number] = sessions + len(self._listener.pending_connections) - self._received_count
-        return self._counts.share(self._number, sessions)
+        self._shared.balances[self._number] = sessions + len(self._listener.pending_connections) - self._received_count
+        return self._shared.share(self._number, sessions)
 
     async def keep_reporting(self) -> None:
         """Report until canceled, or until the node has closed its storage view."""

@@ -36,7 +36,7 @@ from deploy.node.client_tls import certificate_files
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
 from deploy.node.sql_part import SqlPart
-from deploy.node.workers.messages import REPORT_SECONDS, ConnectionCounts, Report, Setup, process_name
+from deploy.node.workers.messages import REPORT_SECONDS, Report, Setup, SharedMemory, process_name
 from deploy.node.workers.tables import WholeView
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
@@ -109,15 +109,15 @@ class WorkerProcesses:
         self._tasks: list[asyncio.Task[None]] = []
         self._ended_counters: Counter[tuple[str, ...]] = Counter()
         self._is_stopping = False
-        descriptor = os.memfd_create("connections")
+        descriptor = os.memfd_create("workers")
         context.closing.callback(os.close, descriptor)
-        os.ftruncate(descriptor, count * ConnectionCounts.BYTES_PER_PROCESS)
-        self._counts_file = Path(f"/proc/{os.getpid()}/fd/{descriptor}")
-        self._counts = ConnectionCounts(self._counts_file)
-        self._listener.share_count = partial(self._counts.share, 0)
+        os.ftruncate(descriptor, SharedMemory.size_bytes(count))
+        self._shared_file = Path(f"/proc/{os.getpid()}/fd/{descriptor}")
+        self._shared = SharedMemory(self._shared_file)
+        self._listener.share_count = partial(self._shared.share, 0)
         self._listener.hand_over = self._hand_over
         if context.config.node.has_all_tables:
-            WholeView(journal)
+            WholeView(journal, self._shared)
 
     # ── starting and stopping ──────────────────────────────────────────────────────────────────────────────────────
 
@@ -238,7 +238,7 @@ class WorkerProcesses:
             members,
             main if node.has_all_tables else None,
             None if node.members else self._directory,
-            self._counts_file,
+            self._shared_file,
             self._context.disk.reserve_bytes,
             self._sql.services.started_us,
         )
@@ -248,7 +248,7 @@ class WorkerProcesses:
         if worker.report is not None:
             self._ended_counters.update(worker.report.counters)
         worker.report, worker.missed_count, worker.sent_count = None, 0, 0
-        self._counts.sessions[worker.number] = self._counts.balances[worker.number] = 0
+        self._shared.sessions[worker.number] = self._shared.balances[worker.number] = 0
         # The texts of its statements may be what this process has just erased.
         if load_finished(worker.directory).erased_us >= requested_us(self._sql.services.view):
             self._sql.load_statistics(worker.directory)
@@ -260,7 +260,7 @@ class WorkerProcesses:
     def _hand_over(self, accepted: socket.socket) -> bool:
         """Send a new connection to a worker, or return False if this process should serve it."""
         own_load = len(self._listener.connections) + len(self._listener.pending_connections)
-        balances = self._counts.balances
+        balances = self._shared.balances
         loads = {each: each.sent_count + balances[each.number] for each in self._workers if each.is_serving}
         for worker in sorted(loads, key=loads.__getitem__):
             if loads[worker] < own_load and worker.process and worker.process.channel.offer("client", accepted):

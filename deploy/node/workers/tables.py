@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 
 from deploy.node.journal_part import JournalPart
+from deploy.node.workers.messages import SharedMemory
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from journal.event import Event
@@ -28,7 +29,7 @@ class WholeView:
 
     room_bytes = sys.maxsize  # the journal refuses writes when the disk is full, as it does without workers
 
-    def __init__(self, journal: JournalPart) -> None:
+    def __init__(self, journal: JournalPart, shared: SharedMemory) -> None:
         assert journal.view is not None
         assert journal.endpoint is not None
         self.views = (journal.view,)
@@ -38,7 +39,9 @@ class WholeView:
         self._holds: dict[Hashable, int] = {}
         own_snapshot = journal.oldest_snapshot
         journal.oldest_snapshot = lambda: min([own_snapshot(), *self._holds.values()])
-        journal.view.observers = (*journal.view.observers, self._applied)
+        self._position = shared.position
+        self._applied(())
+        journal.view.observers = (self._applied, *journal.view.observers)  # first, because others answer clients
         journal.context.closing.callback(ReadServer(journal.endpoint, self).close)
 
     def replica_for(self, key: bytes) -> StorageView:
@@ -57,5 +60,6 @@ class WholeView:
         self._fail(error)
 
     def _applied(self, events: Sequence[Event]) -> None:
+        self._position[0] = self.views[0].frontier.position
         for callback in self.on_progress:
             callback()

@@ -23,6 +23,7 @@ from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, ex
 from frontend.session.commands.explain import explain_columns, explain_statement
 from frontend.session.state import as_of, identity
 from frontend.session.state.clock import postgres_now
+from frontend.session.state.open_transactions import is_exported
 from frontend.session.state.prepared import PreparedStatement
 from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
@@ -207,7 +208,8 @@ def _import_snapshot(client: Client, name: str) -> Steps:
         raise SqlError(
             "0A000", "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
         )
-    yield from as_of.begin_at_position(client.context, position_of_snapshot(name))
+    position = position_of_snapshot(name)
+    yield from as_of.begin_at_position(client.context, position, is_exported=is_exported(client, position))
     return CommandResult("SET")
 
 

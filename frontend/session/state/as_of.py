@@ -97,15 +97,14 @@ def begin(
     enter(context, _snapshot(context, clause, wanted))
 
 
-def begin_at_position(context: SessionContext, position: int) -> Generator[Signal, None, None]:
+def begin_at_position(context: SessionContext, position: int, *, is_exported: bool) -> Generator[Signal, None, None]:
     """Import the snapshot at a journal position (SET TRANSACTION SNAPSHOT).
 
-    Any client can make up a snapshot name, so this counts as a historical read, unless the transaction that exported
-    the snapshot is still open on this node and in this database.
+    Any client can make up a snapshot name, so this counts as a historical read, unless it `is_exported` by a
+    transaction that is still open on this node and in this database.
     """
     clause = ast.AsOf(kind="position", argument=ast.Constant(kind="integer", value=str(position)))
-    wanted = context.catalog.database_oid, position
-    if any(wanted in session.block.exported for session in context.services.sessions.open):
+    if is_exported:
         enter(context, _snapshot(context, clause, position), is_historical=False)
     else:
         yield from begin(context, clause)

@@ -33,6 +33,7 @@ from frontend.evaluation.system_information import (
 )
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
+from frontend.session.state.open_transactions import is_in_progress
 from frontend.session.system import node_statistics, pg_locks, webhook_functions
 from frontend.session.system.activity import RegionActivity, session_row
 from frontend.session.system.hba_views import mapping_rows, rule_rows
@@ -103,10 +104,8 @@ class SessionInformation:
     @waits_in_node
     def _resolve(self, txid: int) -> Steps[str]:
         services = self._client.services
-        for session in services.sessions.open:
-            transaction = session.block.transaction
-            if transaction is not None and transaction.assigned_id == txid and not transaction.proposed:
-                return "in progress"
+        if is_in_progress(self._client, txid):
+            return "in progress"
         answers: list[str] = []
         services.backend.journal.resolve(txid, answers.append)
         waited = 0.0

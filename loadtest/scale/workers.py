@@ -1,0 +1,89 @@
+"""Throughput of one node with more and more `workers`, each process with the same CPU quota, which stands for a core.
+
+All clients use the node's one port. `cached reads` and `computation` use 1,000 rows, which the workers soon have in
+their caches. The built-in scripts use a million, so the main process answers nearly every read.
+"""
+
+from __future__ import annotations
+
+import os
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from loadtest.cpu_time import cpu_time_seconds, process_tree
+from loadtest.postgresql import client
+from loadtest.scale.cluster import Node
+from loadtest.scale.quotas import limited
+from loadtest.scale.throughput import PROGRESS, WARM_UP_SECONDS
+
+SCALE = 10
+_READ = "\\set aid random(1, {})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid"
+_GROUP = (
+    "\\set aid random(1, 1000)\nSELECT count(DISTINCT md5(g::text || filler)) "
+    "FROM pgbench_accounts, generate_series(1, 500) g WHERE aid = :aid"
+)
+SCRIPTS = {
+    "cached reads": _READ.format(1000),
+    "select-only": "",
+    "computation": _GROUP,
+    "simple-update": "",
+    "tpcb-like": "",
+}
+"""The text of each pgbench script, or "" for a built-in one."""
+
+
+def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool:
+    """Print the results, and return True. A failed transaction raises SystemExit."""
+    print(f"{quota:g} of a core for each process, {clients} clients in all; µs of CPU time per transaction")
+    print(f"{'':13} {'workers':>7} {'tps':>6} {'ratio':>5} {'main':>6} {'others':>6}")
+    first: dict[str, float] = {}
+    with limited({os.getpid(): None}), tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary:
+        for count in counts:
+            # Polling would use up the quota.
+            node = Node(Path(temporary, "data"), {"workers": str(count), "busy_poll_us": "0"}, 0)
+            with ExitStack() as stack:
+                node.start()
+                stack.callback(node.stop)
+                if not first:
+                    command = [client("pgbench"), "-i", "-I", "dtpgv", "-s", str(SCALE), node.url]
+                    subprocess.run(command, check=True, capture_output=True)
+                for name, text in SCRIPTS.items():
+                    (file := Path(temporary, "script")).write_text(text)
+                    script = ["-f", str(file)] if text else ["-b", name]
+                    rate, main_us, others_us = measure(node, script, quota, clients, seconds)
+                    ratio = rate / first.setdefault(name, rate)
+                    print(f"{name:13} {count:7} {rate:6.0f} {ratio:5.2f} {main_us:6.0f} {others_us:6.0f}", flush=True)
+    return True
+
+
+def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
+    """Return (transactions per second, µs of CPU time for each in the main process, the same in all workers)."""
+    workers = [
+        int(each.name) for each in process_tree(node.pid) if b"workers.process" in (each / "cmdline").read_bytes()
+    ]
+    options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
+    command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]
+
+    def sample() -> tuple[float, float, float]:
+        others = sum(map(cpu_time_seconds, workers))
+        return time.time(), cpu_time_seconds(node.pid) - others, others
+
+    with (
+        limited(dict.fromkeys([node.pid, *workers], quota)),
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as pgbench,
+    ):
+        time.sleep(WARM_UP_SECONDS)
+        before = sample()
+        time.sleep(seconds)
+        after = sample()
+        output = pgbench.communicate()[0]
+    if pgbench.returncode or "number of failed transactions: 0 " not in output:
+        raise SystemExit(f"pgbench has failed:\n{output}")
+    rate = statistics.mean(float(tps) for at, tps in PROGRESS.findall(output) if before[0] < float(at) - 0.5 < after[0])
+    elapsed, main, others = (end - start for start, end in zip(before, after, strict=True))
+    return rate, main / elapsed / rate * 1e6, others / elapsed / rate * 1e6
