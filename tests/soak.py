@@ -12,14 +12,15 @@ SOAK = os.environ.get("TEST_SOAK") == "1"
 soak = pytest.mark.skipif(not SOAK, reason="TEST_SOAK=1 runs it")
 
 SCALE_OUT = bool(os.environ.get("SCALE_OUT"))
+WORKERS = bool(os.environ.get("WITH_WORKERS"))
 
-IS_MAKE_TEST = not (SOAK or SCALE_OUT or os.environ.get("PORTABLE"))
+IS_MAKE_TEST = not (SOAK or SCALE_OUT or WORKERS or os.environ.get("PORTABLE"))
 """False in every part of the soak, including those that run the regular tests on another kind of node."""
 
 
 def needs_full_node(reason: str) -> pytest.MarkDecorator:
-    """Return a marker that skips a test when its node is a stateless gateway (`tests.server`), for this reason."""
-    return pytest.mark.skipif(SCALE_OUT, reason=f"not through a stateless gateway: {reason}")
+    """Return a marker that skips a test when its node is a stateless gateway or a worker (`tests.server`)."""
+    return pytest.mark.skipif(SCALE_OUT or WORKERS, reason=f"not through a stateless gateway: {reason}")
 
 
 def sample(name: str, one_in: int) -> list[pytest.MarkDecorator]:

@@ -63,6 +63,7 @@ PARTS = {
     "scale-out-seeds": Part(("tests/simulation/test_scale_out.py",)),
     "gateways-compat": Part(("tests/compat", "tests/metamorphic"), variable="SCALE_OUT"),
     "gateways-frontend": Part(("tests/frontend",), variable="SCALE_OUT"),
+    "workers-compat": Part(("tests/compat",), variable="WITH_WORKERS"),
     "portable": Part(("tests/compat",), variable="PORTABLE"),
     "hosts-deploy": Part(_files("hosts", "deploy"), 0),
     "hosts-fleet": Part(_files("hosts", "fleet"), 0),

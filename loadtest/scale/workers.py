@@ -22,10 +22,10 @@ from loadtest.scale.quotas import limited
 from loadtest.scale.throughput import PROGRESS, WARM_UP_SECONDS
 
 SCALE = 10
-_READ = "\\set aid random(1, {})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid"
+_READ = "\\set aid random(1, {})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid;"
 _GROUP = (
     "\\set aid random(1, 1000)\nSELECT count(DISTINCT md5(g::text || filler)) "
-    "FROM pgbench_accounts, generate_series(1, 500) g WHERE aid = :aid"
+    "FROM pgbench_accounts, generate_series(1, 500) g WHERE aid = :aid;"
 )
 SCRIPTS = {
     "cached reads": _READ.format(1000),

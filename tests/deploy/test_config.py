@@ -56,6 +56,7 @@ WRONG_VALUES = {
     "locale": 7,
     "commit_failure_share": 1.5,
     "roles": ["cook"],
+    "workers": 0,
     "without_tables": "yes",
     "range_bytes_max": 1,
     "range_replicas": 0,

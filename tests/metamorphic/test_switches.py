@@ -10,11 +10,14 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import re
+import signal
 import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from types import FrameType
 from urllib.request import urlopen
 
@@ -31,7 +34,9 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.wire.auth import password_cache
 from loadtest.target import free_port
 from storage import optimizations
+from tests.deploy.node.test_workers import sessions
 from tests.server import Server
+from tests.soak import soak
 
 TABLES = """
 create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
@@ -270,7 +275,7 @@ def _all_on_afterwards() -> Iterator[None]:
 
 
 def test_every_switch_is_tested() -> None:
-    tested_separately = ["tombstone_skip", "measured_costs", "forking", "password_cache"]
+    tested_separately = ["tombstone_skip", "measured_costs", "forking", "password_cache", "shared_position"]
     assert sorted([*CHANGES_CODE, *WITNESSES, *tested_separately]) == sorted(optimizations.NAMES)
 
 
@@ -364,6 +369,21 @@ def test_forking(off: str) -> None:
             forked = re.search(rb"^boreal_copies_made_total\S* (\S+)", answer.read(), re.MULTILINE)
     assert forked is not None
     assert bool(float(forked[1])) != bool(off)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("off", [pytest.param("shared_position", marks=soak), ""])
+def test_shared_position(off: str) -> None:
+    """A worker that is not behind reads its cached rows while the main process is stopped."""
+    with Server(workers="2", optimizations_off=off) as server, sessions(server, 2) as (main, other):
+        main.execute("create table t (id int primary key, a int); insert into t values (1, 7)")
+        assert other.execute("select a from t where id = 1").fetchall() == [(7,)]
+        os.kill(server.pid, signal.SIGSTOP)
+        try:
+            with pytest.raises(psycopg.errors.CannotConnectNow) if off else nullcontext():
+                assert other.execute("select a from t where id = 1").fetchall() == [(7,)]
+        finally:
+            os.kill(server.pid, signal.SIGCONT)
 
 
 @pytest.mark.parametrize(("off", "hashed_count"), [([], 5), (["password_cache"], 6)])

@@ -27,6 +27,7 @@ LINUX_ONLY = (
     "deploy/fleet/",
     "deploy/hosts/",
     "deploy/keys/",
+    "deploy/node/workers/",
     "deploy/service/",
     "deploy/debug/collectors.py",
     "deploy/debug/stacks.py",

@@ -259,14 +259,16 @@ class WorkerProcesses:
 
     def _hand_over(self, accepted: socket.socket) -> bool:
         """Send a new connection to a worker, or return False if this process should serve it."""
-        own_load = len(self._listener.connections) + len(self._listener.pending_connections)
-        balances = self._shared.balances
+        own_load, balances = self._own_load(), self._shared.balances
         loads = {each: each.sent_count + balances[each.number] for each in self._workers if each.is_serving}
         for worker in sorted(loads, key=loads.__getitem__):
             if loads[worker] < own_load and worker.process and worker.process.channel.offer("client", accepted):
                 worker.sent_count += 1
                 return True
         return False
+
+    def _own_load(self) -> int:
+        return len(self._listener.connections) + len(self._listener.pending_connections)
 
     @property
     def missing(self) -> list[int]:

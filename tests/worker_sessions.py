@@ -1,0 +1,16 @@
+"""A node whose main process sends every PostgreSQL connection to a worker, if one is serving.
+
+`python -m tests.worker_sessions start …` is `boreal start …`. A test with one session would otherwise run in the main
+process only.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from deploy.cli.main import main
+from deploy.node.workers.supervisor import WorkerProcesses
+
+if __name__ == "__main__":
+    WorkerProcesses._own_load = lambda self: sys.maxsize  # type: ignore[method-assign]
+    main()
