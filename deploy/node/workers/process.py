@@ -30,7 +30,9 @@ def main(parent: int) -> None:
     setup: Setup = channel.read()[0]
     channel.socket.setblocking(False)
     prepare_process(setup.config, worker=setup.number)
-    sys.exit(uvloop.run(_run(setup, channel)))
+    status = uvloop.run(_run(setup, channel))
+    channel.socket.detach()  # the main process kills a worker whose channel is closed, and would not learn its status
+    sys.exit(status)
 
 
 async def _run(setup: Setup, channel: Channel) -> int:

@@ -15,7 +15,6 @@ state that must outlive it. Its directory is inside the data directory, and so i
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import shutil
@@ -221,10 +220,13 @@ class WorkerProcesses:
             node_name=node.name,
             roles=("frontend",),
             workers=1,
-            members=node.members or (MemberSetting(main.name, main.host, main.port),),
+            members=(
+                MemberSetting(node.name, main.host, 0),
+                *[each for each in node.members if each.name != node.name],
+            ),
             peer_tls=node.peer_tls if node.members else "off",
             peer_host=main.host,
-            peer_port=0 if node.members else worker.number,
+            peer_port=0 if node.members else worker.number,  # any free port, or a socket of the `LocalNetwork`
             pg_port=self._sql.port,
             tls_certificate_file=certificate,
             tls_key_file=key,
@@ -252,8 +254,7 @@ class WorkerProcesses:
         # The texts of its statements may be what this process has just erased.
         if load_finished(worker.directory).erased_us >= requested_us(self._sql.services.view):
             self._sql.load_statistics(worker.directory)
-        with contextlib.suppress(FileNotFoundError):
-            shutil.rmtree(worker.directory)
+        shutil.rmtree(worker.directory, ignore_errors=True)  # its forked workers may still be exiting
 
     # ── clients and metrics ────────────────────────────────────────────────────────────────────────────────────────
 
