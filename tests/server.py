@@ -2,8 +2,8 @@
 
 With `SCALE_OUT=1` in the environment, every `Server` that is not given `roles` or `members` is a stateless gateway over
 its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `WITH_WORKERS=1`, such a
-`Server` instead has two worker processes, which get all its sessions (`tests.worker_sessions`). With `PORTABLE=1`,
-every `Server` runs on the portable operating system layer (`tests.portable`).
+`Server` instead has a worker process, which gets all its sessions (`tests.worker_sessions`). With `PORTABLE=1`, every
+`Server` runs on the portable operating system layer (`tests.portable`).
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Server(NodeProcess):
         if os.environ.get("SCALE_OUT") and not {"roles", "members"} & set(settings):
             self.become_gateway()
         elif os.environ.get("WITH_WORKERS") and not {"roles", "members", "workers"} & set(settings):
-            self.settings["workers"], self.module = "3", "tests.worker_sessions"
+            self.settings["workers"], self.module = "2", "tests.worker_sessions"
 
     def become_gateway(self) -> ScaleOut:
         """Make this node a stateless gateway of a new cluster before it starts, unless it is one. Return `behind`."""
