@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 
 from deploy.cli.main import main
-from deploy.node.workers.supervisor import WorkerProcesses
+from deploy.node.worker_supervisor import WorkerProcesses
 
 if __name__ == "__main__":
     WorkerProcesses._own_load = lambda self: sys.maxsize  # type: ignore[method-assign]

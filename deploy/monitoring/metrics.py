@@ -84,7 +84,7 @@ class Memory(Protocol):
 
 
 class Workers(Protocol):
-    """What metrics read of `deploy.node.workers.supervisor.WorkerProcesses`."""
+    """What metrics read of `deploy.node.worker_supervisor.WorkerProcesses`."""
 
     restarts_count: int
 

@@ -16,7 +16,7 @@ from typing import Any
 from deploy.config import Config, ConfigError
 from deploy.data.disk_space import DiskSpace
 from deploy.node.memory import MemoryGuard
-from deploy.node.workers.messages import Setup
+from deploy.node.worker_messages import Setup
 from journal.environment import Environment
 from journal.errors import BorealError
 from journal.remote.channel import Endpoint

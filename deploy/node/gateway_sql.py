@@ -13,8 +13,8 @@ from deploy.node.client import Client, write_behind
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.sql_part import SqlPart
 from deploy.node.strong_reads import RemoteReads, WorkerReads
-from deploy.node.workers.messages import SharedMemory
-from deploy.node.workers.tables import one_range
+from deploy.node.worker_messages import SharedMemory
+from deploy.node.worker_tables import one_range
 from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in
 from frontend.services.region import Region

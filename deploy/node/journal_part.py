@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from deploy.node.context import NodeContext
 from deploy.node.readiness import Readiness
-from deploy.node.workers.messages import process_name
+from deploy.node.worker_messages import process_name
 from journal.remote.channel import Kind
 from journal.runtime.report import ClusterStatus
 from storage.maintenance import maintain

@@ -13,7 +13,7 @@
 | storage node                   | `storage_part.StoragePart`  |                          |
 | stateless gateway              | `gateway_sql.GatewayClient` | `gateway_sql.GatewaySql` |
 
-With `workers`, the node also starts stateless gateways in processes of their own (`deploy.node.workers`).
+With `workers`, the node also starts stateless gateways in processes of their own (`deploy.node.worker_supervisor`).
 
 A node imports only the parts that it runs. No module outside this package knows how they are wired together.
 
@@ -74,8 +74,8 @@ from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
 from deploy.node.memory import with_memory_shares
 from deploy.node.process import encryption_problems, kms_key_in_use
-from deploy.node.workers.messages import Setup
-from deploy.node.workers.network import LocalNetwork
+from deploy.node.worker_messages import Setup
+from deploy.node.worker_network import LocalNetwork
 from deploy.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
@@ -93,7 +93,7 @@ from storage.view import StorageView
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
     from deploy.node.sql_part import SqlPart
-    from deploy.node.workers.supervisor import WorkerProcesses
+    from deploy.node.worker_supervisor import WorkerProcesses
     from frontend.services.node_state import Services
     from frontend.wire.handover import Client
     from frontend.wire.listener import Listener
@@ -307,7 +307,7 @@ class Node:
         pg_host = await sql.listen(self._admission, self._tls)
         sql.run()
         if node.workers > 1:
-            from deploy.node.workers.supervisor import WorkerProcesses
+            from deploy.node.worker_supervisor import WorkerProcesses
 
             self.workers = WorkerProcesses(self.journal, sql)
         return pg_host

@@ -32,7 +32,7 @@ from deploy.node.journal_part import JournalPart
 from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE
 from deploy.node.saved_counters import load_counters, save_counters
 from deploy.node.usage_saver import UsageSaver
-from deploy.node.workers.messages import process_name
+from deploy.node.worker_messages import process_name
 from frontend.access.memberships import LoggedIn
 from frontend.columnar.files import ColumnFiles
 from frontend.evaluation import large_values

@@ -15,11 +15,13 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from loadtest.builds import wait_until_idle
 from loadtest.cpu_time import cpu_time_seconds, process_tree
 from loadtest.postgresql import client
-from loadtest.scale.cluster import Node
+from loadtest.scale.cluster import HOST, Node
 from loadtest.scale.quotas import limited
 from loadtest.scale.throughput import PROGRESS, WARM_UP_SECONDS
+from loadtest.target import Target
 
 SCALE = 10
 _READ = "\\set aid random(1, {})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid;"
@@ -53,6 +55,7 @@ def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool
                     command = [client("pgbench"), "-i", "-I", "dtpgv", "-s", str(SCALE), node.url]
                     subprocess.run(command, check=True, capture_output=True)
                 for name, text in SCRIPTS.items():
+                    wait_until_idle(Target("Boreal", HOST, node.port, process=node.pid))
                     (file := Path(temporary, "script")).write_text(text)
                     script = ["-f", str(file)] if text else ["-b", name]
                     rate, main_us, others_us = measure(node, script, quota, clients, seconds)
@@ -64,7 +67,7 @@ def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool
 def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
     """Return (transactions per second, µs of CPU time for each in the main process, the same in all workers)."""
     workers = [
-        int(each.name) for each in process_tree(node.pid) if b"workers.process" in (each / "cmdline").read_bytes()
+        int(each.name) for each in process_tree(node.pid) if b"worker_process" in (each / "cmdline").read_bytes()
     ]
     options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]

@@ -27,7 +27,7 @@ LINUX_ONLY = (
     "deploy/fleet/",
     "deploy/hosts/",
     "deploy/keys/",
-    "deploy/node/workers/",
+    "deploy/node/worker_",
     "deploy/service/",
     "deploy/debug/collectors.py",
     "deploy/debug/stacks.py",

@@ -79,7 +79,7 @@ def workers_of(node: Server) -> list[psutil.Process]:
     found = []
     for child in psutil.Process(node.pid).children():
         with suppress(psutil.Error):
-            if "workers.process" in " ".join(child.cmdline()):
+            if "worker_process" in " ".join(child.cmdline()):
                 found.append(child)
     return found
 
@@ -480,7 +480,7 @@ def test_dsql_profile_with_its_local_ca() -> None:
 
 
 def _count_up(each: list[Connection]) -> None:
-    """Increment one row from all sessions at once, at READ COMMITTED and without retries."""
+    """Increment one row from all sessions concurrently, at READ COMMITTED and without retries."""
 
     def add(connection: Connection) -> None:
         for _ in range(20):
@@ -508,7 +508,7 @@ def test_members_with_workers_and_mutual_tls(tmp_path: Path) -> None:
         first, second, third = cluster.members
         for _ in range(2):
             with sessions(first, 2) as here, sessions(second, 2) as there:
-                eventually(lambda: value(here[1], "SELECT count(*) >= 4 FROM pg_stat_activity"))  # noqa: B023
+                eventually(lambda: value(here[1], "SELECT count(*) >= 4 FROM pg_stat_activity"))
                 _count_up([*here, *there])
             second.kill()
             assert third.stop() == 0

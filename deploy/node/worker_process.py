@@ -14,7 +14,7 @@ from deploy.monitoring.metrics import worker_samples
 from deploy.node.exit_status import EXIT_FAILURE
 from deploy.node.process import prepare_process, tune_garbage_collection
 from deploy.node.server import Node
-from deploy.node.workers.messages import REPORT_SECONDS, Report, Setup, SharedMemory
+from deploy.node.worker_messages import REPORT_SECONDS, Report, Setup, SharedMemory
 from frontend.offload.channel import PICKLE, Channel
 from journal.errors import BorealError
 

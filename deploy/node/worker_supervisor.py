@@ -35,8 +35,8 @@ from deploy.node.client_tls import certificate_files
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
 from deploy.node.sql_part import SqlPart
-from deploy.node.workers.messages import REPORT_SECONDS, Report, Setup, SharedMemory, process_name
-from deploy.node.workers.tables import WholeView
+from deploy.node.worker_messages import REPORT_SECONDS, Report, Setup, SharedMemory, process_name
+from deploy.node.worker_tables import WholeView
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
 from journal.configuration import Peer
@@ -184,7 +184,7 @@ class WorkerProcesses:
     async def _run(self, worker: _Worker) -> tuple[float, str]:
         """Run one process until it has exited. Return for how many seconds it has served, and how it ended."""
         setup = self._setup(worker)
-        process = worker.process = ChildProcess.spawn(PICKLE, "deploy.node.workers.process", os.getpid())
+        process = worker.process = ChildProcess.spawn(PICKLE, "deploy.node.worker_process", os.getpid())
         process.channel.send(setup)
         started_at = None
         while worker.missed_count < (START_REPORTS if started_at is None else HUNG_REPORTS):

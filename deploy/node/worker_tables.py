@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 
 from deploy.node.journal_part import JournalPart
-from deploy.node.workers.messages import SharedMemory
+from deploy.node.worker_messages import SharedMemory
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from journal.event import Event
