@@ -357,12 +357,12 @@ class Node:
             return
         self._admission.access = access
         self._use_tls(tls)
+        if self.workers is not None:
+            self.workers.send("reload")
         logger.info("reloaded certificates and access rules; changes to other settings require a restart")
 
     def _use_tls(self, tls: ServerTls | None) -> None:
         self._tls = tls
-        if self.workers is not None:
-            self.workers.reload()
         if self.listener is not None:
             self.listener.tls = tls
         if self.http is not None:
@@ -372,10 +372,17 @@ class Node:
         """Renew the certificates of the local CA before they expire."""
         while True:
             await asyncio.sleep(RENEWAL_CHECK_SECONDS)
-            try:
-                self._use_tls(load_tls(self.config))
-            except BorealError as error:
-                logger.error("could not renew the certificates of the local CA: %s", error)
+            self.renew_certificate()
+
+    def renew_certificate(self) -> None:
+        """Load the certificate for clients again, after renewing it if that is due. A failure is logged."""
+        try:
+            self._use_tls(load_tls(self.config))
+        except BorealError as error:
+            logger.error("could not renew the certificates of the local CA: %s", error)
+        else:
+            if self.workers is not None:
+                self.workers.send("reload certificate")
 
     async def abandon(self) -> None:
         """Release all resources without draining. Used after a fatal error and in crash tests."""

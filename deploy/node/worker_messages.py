@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 REPORT_SECONDS = 1.0
 
-Order = Literal["client", "reload"]
+Order = Literal["client", "reload", "reload certificate"]
 """What the main process sends after the `Setup`. A client's socket accompanies `client`."""
 
 

@@ -79,6 +79,8 @@ class _Worker:
                 return
             if order == "reload":
                 self._node.reload()
+            elif order == "reload certificate":
+                self._node.renew_certificate()
             else:
                 await self._adopt(accepted)
 

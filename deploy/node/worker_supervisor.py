@@ -35,7 +35,7 @@ from deploy.node.client_tls import certificate_files
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
 from deploy.node.sql_part import SqlPart
-from deploy.node.worker_messages import REPORT_SECONDS, Report, Setup, SharedMemory, process_name
+from deploy.node.worker_messages import REPORT_SECONDS, Order, Report, Setup, SharedMemory, process_name
 from deploy.node.worker_tables import WholeView
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
@@ -155,11 +155,11 @@ class WorkerProcesses:
             if worker.process is not None:
                 worker.process.kill()
 
-    def reload(self) -> None:
-        """Have the workers reload certificates and access rules, before they get another client."""
+    def send(self, order: Order) -> None:
+        """Send an order to all workers, which follow it before they get another client."""
         for worker in self._workers:
             if worker.process is not None:
-                worker.process.channel.send("reload")
+                worker.process.channel.send(order)
 
     async def _supervise(self, worker: _Worker) -> None:
         delay_seconds = RESTART_SECONDS[0]
