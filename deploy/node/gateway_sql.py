@@ -12,7 +12,9 @@ from deploy.monitoring.status import NodeStatus
 from deploy.node.client import Client, write_behind
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.sql_part import SqlPart
-from deploy.node.strong_reads import RemoteReads
+from deploy.node.strong_reads import RemoteReads, WorkerReads
+from deploy.node.worker_messages import SharedMemory
+from deploy.node.worker_tables import one_range
 from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in
 from frontend.services.region import Region
@@ -43,6 +45,8 @@ class GatewayClient(Client):
         self.remote = GatewayView(
             path, seed, self.endpoint, cache_bytes=cache_bytes, timeout_seconds=timeout_seconds, later=write_behind
         )
+        if (worker := self.context.worker) is not None and worker.tables is not None:
+            self.remote.router.pin(one_range(worker.tables, self.config.node.region))
         self.context.closing.callback(self.remote.close)
         return self.remote.view
 
@@ -76,6 +80,9 @@ class GatewaySql(SqlPart):
         config, client, view, lease = part.config, part.client, part.view, part.lease
         self._part = part
         clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
+        reads, worker = RemoteReads(client), part.context.worker
+        if worker is not None and worker.socket_directory is not None and ENABLED.shared_position:
+            reads = WorkerReads(client, view, SharedMemory(worker.shared_file).position)
         backend = Backend(
             view=view,
             remote=part.remote,
@@ -84,7 +91,7 @@ class GatewaySql(SqlPart):
             next_transaction_id=lease.ids.next,
             several_ids=lease.ids.several,
             node_id=lease.number,
-            reads=RemoteReads(client),
+            reads=reads,
             stream=JournalTailer(part.log, view),
             region=Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us),
             hurry=partial(client.barrier, lambda _: None),

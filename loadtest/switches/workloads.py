@@ -59,6 +59,7 @@ class Workload(NamedTuple):
 
     If `needs_gateway` is set, the operation runs at a stateless gateway, whose database is empty before the setup.
     A workload with `cluster`, the numbers of gateways and storage nodes, runs on a new cluster of the working tree.
+    With two `workers`, the session that binds parameters on the server is at the second process.
     """
 
     description: str
@@ -67,6 +68,7 @@ class Workload(NamedTuple):
     measure: Measure = "CPU time"
     needs_gateway: bool = False
     cluster: tuple[int, int] | None = None
+    workers: int = 1
 
 
 _VALUES: dict[str, Callable[[Random], object]] = {
@@ -479,6 +481,9 @@ WORKLOADS: dict[str, Workload] = {
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",
     )._replace(measure="longest wait of another session"),
     "password_cache": Workload("login with a password", _log_in, "CREATE ROLE app LOGIN PASSWORD 'secret'"),
+    "shared_position": sql(
+        "customer by key, at a worker process", "SELECT * FROM customer WHERE id = {active}"
+    )._replace(workers=2),
 }
 
 SHARED_NODES = (
