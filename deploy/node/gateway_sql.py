@@ -52,7 +52,9 @@ class GatewayClient(Client):
 
     async def _follow(self) -> None:
         client, view, context = self.client, self.view, self.context
-        (position, commit_ts, _), address = view.frontier, self.address if ENABLED.feed_relays else None
+        position, commit_ts, _ = view.frontier
+        is_local = context.worker is not None and context.worker.tables is not None  # its member is on the same host
+        address = self.address if ENABLED.feed_relays and not is_local else None
         client.want(KEYS if ENABLED.feed_shares else EVERYTHING)
         client.subscribe(self.remote.apply, position, commit_ts=commit_ts, rows=False, address=address)
         self.log = RemoteEventLog(client)

@@ -134,10 +134,9 @@ class GatewayView:
         self.view.apply(events)
 
     def _follow_map(self, events: Sequence[Event]) -> None:
-        if (
-            changed := self.router.range_map.after(events, self._store, self.view.snapshot)
-        ) is not self.router.range_map:
-            self.router.use(changed)
+        router, current = self.router, self.router.range_map
+        if not router.is_pinned and (changed := current.after(events, self._store, self.view.snapshot)) is not current:
+            router.use(changed)
 
     async def _recount(self, counted: asyncio.Future[None]) -> None:
         while True:

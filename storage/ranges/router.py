@@ -108,16 +108,16 @@ class Router:
         self._near: dict[bytes, list[Link]] = {}  # by a range's lowest key: its serving replicas in this region
         self._open: dict[Request, None] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._is_closed = self._is_pinned = False
+        self._is_closed = self.is_pinned = False
 
     def pin(self, range_map: RangeMap) -> None:
         """Route by this range map from now on, whatever the journal's says."""
         self.use(range_map)
-        self._is_pinned = True
+        self.is_pinned = True
 
     def use(self, range_map: RangeMap) -> None:
         """Route by a new range map, unless one is pinned. Open requests notice it at the next tick."""
-        if self._is_pinned:
+        if self.is_pinned:
             return
         self.range_map, self._near, before, self.links = range_map, {}, self.links, {}
         for name, record in range_map.nodes.items():
@@ -346,7 +346,7 @@ class Router:
             return Router(endpoint, self._timeout_seconds)
 
         router = asyncio.SelectorEventLoop().run_until_complete(create())
-        (router.pin if self._is_pinned else router.use)(self.range_map)
+        (router.pin if self.is_pinned else router.use)(self.range_map)
         return router
 
     def block(self, pending: waiting.Pending) -> None:
