@@ -17,6 +17,7 @@ from pathlib import Path
 
 from loadtest.builds import wait_until_idle
 from loadtest.cpu_time import cpu_time_seconds, process_tree
+from loadtest.node_process import START
 from loadtest.postgresql import client
 from loadtest.scale.cluster import HOST, Node
 from loadtest.scale.quotas import limited
@@ -47,7 +48,7 @@ def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool
     with limited({os.getpid(): None}), tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary:
         for count in counts:
             # Polling would use up the quota.
-            node = Node(Path(temporary, "data"), {"workers": str(count), "busy_poll_us": "0"}, 0)
+            node = Node(Path(temporary, "data"), {"workers": str(count), "busy_poll_us": "0"}, 0, START)
             with ExitStack() as stack:
                 node.start()
                 stack.callback(node.stop)
