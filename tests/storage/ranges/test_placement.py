@@ -336,7 +336,7 @@ def test_a_load_that_comes_and_goes_within_the_cooldown_merges_nothing() -> None
     assert not changes
 
 
-def test_empty_ranges_are_merged_wherever_they_are_but_not_beside_an_older_release() -> None:
+def test_empty_ranges_are_merged_wherever_they_are_but_not_with_an_older_release() -> None:
     model = loaded(north=5, south=3)
     model.rows, model.may_merge = [], False
     assert not model.run(40)["merges"]
