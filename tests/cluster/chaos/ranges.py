@@ -32,7 +32,7 @@ def count_changes(events: Sequence[Event]) -> Placement:
     building: dict[bytes, set[str]] = {}
     moves_count, has_served = 0, False
     for key, value, _ in (write for event in events for write in event.writes if write[0].startswith(RANGE_PREFIX)):
-        replicas = msgspec.msgpack.decode(value, type=KeyRange).replicas
+        replicas = msgspec.msgpack.decode(value, type=KeyRange).replicas if value else ()  # or it has been merged
         serving = {each.node for each in replicas if each.state == "serving"}
         moves_count += len(serving & building.get(key, set())) if has_served else 0
         building[key] = {each.node for each in replicas} - serving
