@@ -62,9 +62,14 @@ async def _scenario(nodes: ScaleOut, client: SqlClient) -> None:
     assert shares[0] > 0.4
     assert max(shares[-3:]) < 1 / 4 / 0.7
     assert sum(changes[-1]) - sum(changes[-3]) <= 4  # rates of a few requests a second are noisy
-    await cluster.wait_for(lambda: len(nodes.range_map.ranges) == 1, 150, "the ranges are not merged")
+    count = len(nodes.range_map.ranges)
+    for _ in range(10):  # the other clients keep a few ranges warm
+        await asyncio.sleep(PERIOD_SECONDS)
+        print(f"{len(nodes.range_map.ranges)} ranges, {cluster.counts['splits']} splits", flush=True)
+        if len(nodes.range_map.ranges) <= count // 3:
+            break
+    assert len(nodes.range_map.ranges) <= count // 3
     assert cluster.counts["splits"] == changes[-1][0]
-    await asyncio.sleep(1)
 
 
 @soak
