@@ -126,6 +126,8 @@ class Server(NodeProcess):
             if self.module != "tests.tiny_thresholds":
                 settings.setdefault("BOREAL_ANALYTICS_BYTES_MAX", "1")
             settings.setdefault("BOREAL_LOCALE", os.environ.get("TEST_LOCALE", "C"))
+        if "workers" in self.settings:  # they start after the main process, and are not forked by the fork server
+            self.ready_seconds_max = READY_SECONDS_MAX * (1 + int(self.settings["workers"]))
         self.log_offset = self.log.stat().st_size
         return self._run([self.module, "start", *options], {**self.environment, **settings}, log)
 
