@@ -265,7 +265,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
     "7_withheld_is_deleted": _mutant(
         "a value that was not sent counts as a deletion", RemoteStore, "follow", _withheld_is_deleted
     ),
-    "cdc_keys_only": _mutant("a change stream begins without values", Follower, "observe", _observe_keys),
+    "cdc_keys_only": _mutant("a change stream begins without values", Follower, "observe", _observe_keys, seed=2),
     "cdc_image_after": _mutant("a before-image is read after its event", RemoteBeforeImages, "get", _image_after),
     "cdc_slots_ignored": _mutant(
         "storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM, seed=2
