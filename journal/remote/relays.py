@@ -206,7 +206,7 @@ class RelayLinks:
         endpoint.serve(ADOPT, self._on_adopt)
 
     def forward(self, delivery: Delivery) -> None:
-        """Pass a delivery on at once. A follower that is gone or does not read misses it, and asks the member."""
+        """Pass a delivery on immediately. A follower that is gone or does not read must ask the member for it."""
         for route in _decode_routes(delivery.below):
             channel = self._below.get(route.name)
             if channel is not None and deliver(channel, route, delivery.after, delivery.shares):
