@@ -99,7 +99,6 @@ class Follower:
         self._observer: Subscriber | None = None
         self._wanted = self.interest = EVERYTHING  # the first is the subscriber's
         self._wide_ticks = 0
-        self._address: Peer | None = None
         self.relays = RelayLinks(endpoint, lifetime, self._leave_relay)
         self._early: list[tuple[int, Callable[[], None]]] = []  # (position, what to do once the subscriber has it)
         self._awaited = 0  # the highest position that is expected from the relay, or 0 if no timer runs
@@ -134,7 +133,7 @@ class Follower:
         """Start the feed. See `JournalClient.subscribe`."""
         if self._subscriber is not None:
             raise RuntimeError("a journal client has only one subscriber")
-        self._subscriber, self._has_rows, self._address = subscriber, has_rows, address
+        self._subscriber, self._has_rows, self.relays.address = subscriber, has_rows, address
         self.interest = self._needed()
         self.frontier, self._is_unchecked = Frontier(after, commit_ts or 0), commit_ts is None
         self._links.wanted = lambda: self.frontier.position + 1
@@ -241,7 +240,7 @@ class Follower:
         self._next_round()
         relay = "" if self.relays.relay is None else self.relays.relay.name
         request = Read(
-            self.frontier.position + 1, self._part, self._has_rows, True, self.interest, self._address, relay
+            self.frontier.position + 1, self._part, self._has_rows, True, self.interest, self.relays.address, relay
         )
         self._request(channel, messages.READ, request, self._on_page)
 

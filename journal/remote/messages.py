@@ -106,12 +106,14 @@ class Route(msgspec.Struct, array_like=True, gc=False):
     """A follower in a relay tree.
 
     Attributes:
+        name, port: Those of its address. The name alone is not unique, because a node's workers have it too.
         share: The name of its share.
         shares: The names of the shares that it and the followers below it need.
         below: An encoded list[Route] of the followers that it feeds.
     """
 
     name: str
+    port: int
     share: int
     shares: set[int]
     below: msgspec.Raw
@@ -219,7 +221,7 @@ DELIVERY = Kind[Delivery, None]("journal.delivery")  # also sent by relays
 
 # Answered by followers (`journal.remote.relays`), with whether the connection to the relay stands.
 ATTACH = Kind[Peer, bool]("journal.attach")  # from the member, which names a relay
-ADOPT = Kind[int, bool]("journal.adopt")  # from a follower to that relay
+ADOPT = Kind[int, bool]("journal.adopt")  # from a follower to that relay, with the follower's port
 
 # Answered by `journal.remote.log_server`.
 FIND = Kind[Find, Answer[EventPlace]]("log.find")

@@ -182,7 +182,8 @@ class RelayTrees:
         below, interest = [self._route(each) for each in place.below if each not in self.direct], place.interest
         own = {interest.share} if interest.ranges is None else {interest.share, COMMON}
         shares = own.union(*[each.shares for each in below])
-        return Route(place.channel.name, interest.share, shares, Raw(encode(below)))
+        port = place.address.port if place.address else 0
+        return Route(place.channel.name, port, interest.share, shares, Raw(encode(below)))
 
 
 class RelayLinks:
@@ -193,22 +194,24 @@ class RelayLinks:
 
     Attributes:
         relay: The channel to the last relay that the member has named. The member may feed this node itself again.
+        address: Where other followers reach this one, or None if it neither is nor uses a relay.
     """
 
     def __init__(self, endpoint: Endpoint, lifetime: Lifetime, on_lost: Callable[[], None]) -> None:
         self._endpoint = endpoint
         self._lifetime = lifetime
         self._on_lost = on_lost
-        self._below: dict[str, Channel] = {}
+        self._below: dict[tuple[str, int], Channel] = {}  # by name and port
         self._attaching: asyncio.Task[None] | None = None
         self.relay: Channel | None = None
+        self.address: Peer | None = None
         endpoint.serve(ATTACH, self._on_attach)
         endpoint.serve(ADOPT, self._on_adopt)
 
     def forward(self, delivery: Delivery) -> None:
         """Pass a delivery on immediately. A follower that is gone or does not read misses it, and asks the member."""
         for route in _decode_routes(delivery.below):
-            channel = self._below.get(route.name)
+            channel = self._below.get((route.name, route.port))
             if channel is not None and deliver(channel, route, delivery.after, delivery.shares):
                 channel.flush()
 
@@ -226,9 +229,9 @@ class RelayLinks:
         for channel in self._below.values():
             channel.close()
 
-    def _on_adopt(self, channel: Channel, _: int, reply: Reply) -> None:
+    def _on_adopt(self, channel: Channel, port: int, reply: Reply) -> None:
         if self._lifetime.running:
-            self._below[channel.name] = channel
+            self._below[channel.name, port] = channel
             channel.on_closed.append(self._on_closed)
         reply(self._lifetime.running)
 
@@ -239,11 +242,11 @@ class RelayLinks:
             reply(False)
 
     async def _attach(self, relay: Peer, reply: Reply) -> None:
-        channel, is_adopted = None, False
+        channel, is_adopted, port = None, False, self.address.port if self.address else 0
         try:
             async with asyncio.timeout(_ATTACH_SECONDS_MAX):
                 channel = await self._endpoint.connect(relay)
-                is_adopted = await channel.call(ADOPT, 0) and not channel.is_closed
+                is_adopted = await channel.call(ADOPT, port) and not channel.is_closed
         except OSError as error:
             logger.info("could not connect to the relay %s: %r", relay.name, error)
         finally:
@@ -258,5 +261,5 @@ class RelayLinks:
     def _on_closed(self, channel: Channel) -> None:
         if channel is self.relay:
             self._on_lost()
-        elif self._below.get(channel.name) is channel:
-            del self._below[channel.name]
+        else:
+            self._below = {address: each for address, each in self._below.items() if each is not channel}

@@ -41,14 +41,14 @@ class Tree:
         self.views: dict[str, Recorder] = {}
         self._txids = count(1)
 
-    async def add(self, size: int, *, listens: bool = True) -> None:
+    async def add(self, size: int, *, listens: bool = True, node_name: str = "") -> None:
         for _ in range(size):
             name, (port,) = f"f{len(self.views)}", free_ports(1)
-            client = self.clients[name] = await self.cluster.client(name)
+            client = self.clients[name] = await self.cluster.client(node_name or name)
             view = self.views[name] = Recorder()
             if listens:
                 await client.endpoint.listen("127.0.0.1", port)
-            client.subscribe(view, 0, view, address=Peer(name, "127.0.0.1", port))
+            client.subscribe(view, 0, view, address=Peer(node_name or name, "127.0.0.1", port))
 
     async def settled(self) -> None:
         await until(lambda: len(self.trees.places) == len(self.clients) and len(self.trees.direct) == 2)
@@ -136,6 +136,22 @@ def test_a_failed_relay_fails_no_commit_and_no_read(monkeypatch: pytest.MonkeyPa
         await tree.settled()
 
     with_ports(work, **TINY)
+
+
+def test_the_processes_of_one_node_are_told_apart() -> None:
+    """A gateway's workers all have its name."""
+
+    async def work(cluster: PortCluster) -> None:
+        tree = Tree(cluster)
+        await tree.add(7, node_name="gateway")
+        await tree.settled()
+        pages = count_requests(cluster, messages.READ)
+        position = (await cluster.commit(1000)).position
+        await until(lambda: pages or all(view.position >= position for view in tree.views.values()))
+        assert not pages
+        tree.check()
+
+    with_ports(work)
 
 
 def test_followers_that_cannot_be_reached_are_fed_by_the_member() -> None:
