@@ -307,11 +307,13 @@ class SqlPart(ABC):
 
         All but trusted logins take this path, so that they see every revocation, and so that timing does not reveal
         which roles and databases exist. If the node cannot confirm that its catalog is current, the login uses the
-        local catalog, because AS OF reads also need a login.
+        local catalog, because AS OF reads also need a login. The workers of a single node make no exception for
+        trusted logins, because the node would make none without workers.
         """
         catalog, reads = self.services.view.catalogs.first, self.services.backend.reads
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
-        if not reads.waits or (startup.authentication == "trust" and is_known):
+        is_in_cluster = (worker := self.context.worker) is None or worker.socket_directory is None
+        if not reads.waits or (startup.authentication == "trust" and is_known and is_in_cluster):
             return False
         reads.barrier(lambda _: done())
         return True

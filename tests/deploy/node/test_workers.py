@@ -11,6 +11,7 @@ import itertools
 import os
 import re
 import signal
+import socket
 import subprocess
 import time
 import urllib.request
@@ -138,6 +139,31 @@ def test_a_large_load_and_an_index_are_seen_by_every_process(each: list[Connecti
     for one in each:
         assert value(one, "SELECT sum(id) FROM large") == 30000 * 30001 // 2
         assert value(one, "SELECT count(*) FROM large WHERE id BETWEEN 5 AND 14") == 10
+
+
+def test_a_trusted_login_at_a_worker_that_is_behind(node: Server, each: list[Connection]) -> None:
+    each[0].execute("CREATE ROLE leaver LOGIN")
+    for one in each:
+        one.execute("SELECT 1")
+    workers, body = workers_of(node), b"\0\3\0\0user\0leaver\0database\0postgres\0\0"
+    with ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection(("127.0.0.1", node.port))) for _ in range(2 * COUNT)]
+        for one in each:
+            one.execute("SELECT 1")
+        with ExitStack() as paused:
+            for worker in workers:
+                worker.suspend()
+                paused.callback(worker.resume)
+            for _ in range(20):  # a backlog that takes the workers several iterations of their event loops
+                each[0].execute("SELECT pg_notify('none', g || repeat('x', 7000)) FROM generate_series(1, 10) g")
+            each[0].execute("ALTER ROLE leaver NOLOGIN")
+            for connection in clients:
+                connection.sendall((4 + len(body)).to_bytes(4) + body)
+        for connection in clients:
+            answer = b""
+            while not answer.endswith(b"Z\0\0\0\5I") and (received := connection.recv(4096)):
+                answer += received
+            assert b"is not permitted to log in" in answer
 
 
 def test_unix_socket_is_shared_and_no_other_port_is_open(node: Server) -> None:
