@@ -128,6 +128,8 @@ class SqlPart(ABC):
             services.started_us, services.region.main = worker.started_us, self.config.node.name
         count = self.config.node.workers if worker is None else worker.process_count
         services.region.siblings = {process_name(self.config.node.name, each) for each in range(count)} - {journal.name}
+        if self._is_single_node:
+            services.region.fixed_coordinator = self.config.node.name
         self._watch(watchdog)
         context.closing.callback(services.index_builds.stop)  # before the watchdog and the workers
         self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
@@ -137,6 +139,12 @@ class SqlPart(ABC):
             self.registry.forward = self._forward_cancel
             services.region.serve(_CANCEL, lambda link, key, reply: reply(self.registry.forwarded(key)))
             context.closing.callback(services.region.leave)
+
+    @property
+    def _is_single_node(self) -> bool:
+        """Check whether this is a process of a node that is in no cluster."""
+        worker = self.context.worker
+        return not self.config.node.members if worker is None else worker.socket_directory is not None
 
     def leads(self) -> bool:
         """Check whether this node should run the cluster-wide jobs that are harmless if two nodes briefly do."""
@@ -312,8 +320,7 @@ class SqlPart(ABC):
         """
         catalog, reads = self.services.view.catalogs.first, self.services.backend.reads
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
-        is_in_cluster = (worker := self.context.worker) is None or worker.socket_directory is None
-        if not reads.waits or (startup.authentication == "trust" and is_known and is_in_cluster):
+        if not reads.waits or (startup.authentication == "trust" and is_known and not self._is_single_node):
             return False
         reads.barrier(lambda _: done())
         return True

@@ -14,7 +14,8 @@ to `SILENT_SECONDS`. Every write waits for the coordinator, so the link to that 
 
 **The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts,
 was cut off or was not ready therefore does not take the role back. There is no election: during a partition two nodes
-may both have the role, so nothing that must be correct can depend on it.
+may both have the role, so nothing that must be correct can depend on it. A single node's main process always has the
+role, also while it stalls: its workers can commit nothing without it, and a change would only lose their row locks.
 """
 
 from __future__ import annotations
@@ -88,6 +89,7 @@ class Region:
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
         siblings, main: If this is one of a node's several processes (`workers`), the names of the others, and that of
             the main process unless it is this one. Otherwise both are empty.
+        fixed_coordinator: The name of the main process if the region is a single node, otherwise "".
     """
 
     def __init__(
@@ -106,7 +108,7 @@ class Region:
         self.coordinator: Channel | None = None
         self.lost_at: dict[str, float] = {}
         self.siblings: Set[str] = frozenset()
-        self.main = ""
+        self.main = self.fixed_coordinator = ""
         self._endpoint = endpoint
         self._roster = roster
         self._monotonic = monotonic
@@ -273,7 +275,7 @@ class Region:
             self.links[name].close()
             self._end_link(name, self.links[name])
         if name not in self.links and not channel.is_closed:
-            self.links[name] = channel
+            self.links[name], channel.may_be_silent = channel, name == self.fixed_coordinator
             channel.on_closed.append(partial(self._end_link, name))
             self.lost_at.pop(name, None)
             logger.info("%s serves SQL in this region", name)
@@ -294,7 +296,8 @@ class Region:
             self._choose_coordinator()
 
     def _choose_coordinator(self) -> None:
-        name = min([(state.since_us, state.name) for state in (self._own, *self._states.values())])[1]
+        states = self._own, *self._states.values()
+        name = min([(state.name != self.fixed_coordinator, state.since_us, state.name) for state in states])[2]
         if name != self._coordinator_name and not self._has_left:
             logger.info("%s now manages the row locks of this region", name)
         self._coordinator_name, self.coordinator = name, self.links.get(name)
@@ -303,6 +306,6 @@ class Region:
 
     def _probe(self) -> None:
         self._probe_timer = None
-        if self.coordinator is not None:
+        if self.coordinator is not None and not self.coordinator.may_be_silent:
             self.coordinator.probe(PROBES_MAX)
             self._probe_timer = asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe)

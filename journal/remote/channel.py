@@ -83,13 +83,14 @@ class Channel:
     Attributes:
         name, region: Those of the other node. With TLS, its certificate has confirmed the name.
         is_closed: Whether the channel has ended. It is never used again.
+        may_be_silent: Set this to keep the channel open however long the other end stalls.
         on_closed: Callbacks that run when it ends, after its open requests have been answered with None.
     """
 
     def __init__(self, endpoint: Endpoint, name: str, region: str, writer: asyncio.StreamWriter) -> None:
         self.name = name
         self.region = region
-        self.is_closed = False
+        self.is_closed = self.may_be_silent = False
         self.on_closed: list[Callable[[Channel], None]] = []
         self._handlers = endpoint.handlers
         self._writer = writer
@@ -186,7 +187,7 @@ class Channel:
     def _beat(self) -> None:
         # Counting calls instead of time keeps a pause of this process from being taken for silence of the other.
         self._silent_seconds += 1
-        if self._silent_seconds > SILENT_SECONDS:
+        if self._silent_seconds > SILENT_SECONDS and not self.may_be_silent:
             logger.info("closed the connection to %s, which has been silent for %d s", self.name, SILENT_SECONDS)
             self._writer.transport.abort()
             self.close()

@@ -444,6 +444,23 @@ def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
         assert "worker 1 has hung" in node.log.read_text()
 
 
+@pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=soak)])
+def test_a_stalled_main_process_keeps_the_row_locks(node: Server, each: list[Connection], pause_seconds: int) -> None:
+    each[0].execute("DROP TABLE IF EXISTS held; CREATE TABLE held AS SELECT 0 AS n")
+    main, logged = psutil.Process(node.pid), len(node.log.read_text())
+    with ThreadPoolExecutor(1) as pool, each[1].transaction():
+        each[1].execute("UPDATE held SET n = n + 1")
+        main.suspend()
+        time.sleep(pause_seconds)
+        main.resume()
+        waiting = pool.submit(each[2].execute, "UPDATE held SET n = n + 1")
+        while not value(each[0], "SELECT pg_blocking_pids(%s)", each[2].info.backend_pid):
+            assert not waiting.done()
+    waiting.result()
+    assert value(each[0], "SELECT n FROM held") == 2
+    assert "now manages the row locks" not in node.log.read_text()[logged:]
+
+
 @soak
 def test_a_snapshot_at_a_worker_outlives_the_retention() -> None:
     with Server(workers="2", retention_hours="0.0001") as node, sessions(node, 2) as (main, other):
