@@ -41,7 +41,7 @@ from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.services.backend import Backend
 from frontend.services.jobs.auto_analyze import AutoAnalyze, Cluster
-from frontend.services.node_leases import LeaseExpiry, has_expired_leases, has_left
+from frontend.services.node_leases import LeaseExpiry, has_expired_leases, has_left, holder_in
 from frontend.services.node_state import NodeOptions, Services
 from frontend.services.plans.plan_cache import PLAN_BYTES_MAX
 from frontend.services.region import ANSWER_SECONDS_MAX
@@ -128,6 +128,8 @@ class SqlPart(ABC):
             services.started_us, services.region.main = worker.started_us, self.config.node.name
         count = self.config.node.workers if worker is None else worker.process_count
         services.region.siblings = {process_name(self.config.node.name, each) for each in range(count)} - {journal.name}
+        if count > 1:
+            services.region.is_sibling = services.slots.is_sibling = self._is_sibling
         if self._is_single_node:
             services.region.fixed_coordinator = self.config.node.name
         self._watch(watchdog)
@@ -145,6 +147,13 @@ class SqlPart(ABC):
         """Check whether this is a process of a node that is in no cluster."""
         worker = self.context.worker
         return not self.config.node.members if worker is None else worker.socket_directory is not None
+
+    def _is_sibling(self, node_id: int) -> bool:
+        """Check whether a node number is that of another process of this node."""
+        worker, services = self.context.worker, self.services
+        if worker is not None and node_id == worker.main_node_id:
+            return True
+        return holder_in(services.view, self.config.node.region, node_id) in services.region.siblings
 
     def leads(self) -> bool:
         """Check whether this node should run the cluster-wide jobs that are harmless if two nodes briefly do."""

@@ -30,6 +30,7 @@ class Setup(NamedTuple):
         shared_file: The file of the `SharedMemory`.
         reserve_bytes: The free disk space at which the main process refuses writes.
         started_us: When the main process started, in microseconds since the Unix epoch.
+        main_node_id: The node number of the main process.
     """
 
     number: int
@@ -41,6 +42,7 @@ class Setup(NamedTuple):
     shared_file: Path
     reserve_bytes: int
     started_us: int
+    main_node_id: int
 
 
 class Report(NamedTuple):

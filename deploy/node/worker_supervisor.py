@@ -243,6 +243,7 @@ class WorkerProcesses:
             self._shared_file,
             self._context.disk.reserve_bytes,
             self._sql.services.started_us,
+            self._sql.services.backend.node_id,
         )
 
     def _retire(self, worker: _Worker) -> None:

@@ -140,7 +140,7 @@ class Services:
         self.locks = (
             AdvisoryLocks(node_id, next_id)
             if is_alone
-            else ClusterAdvisoryLocks(node_id, next_id, view, journal, monotonic)
+            else ClusterAdvisoryLocks(node_id, next_id, view, journal, monotonic, self.region)
         )
         self.index_builds = IndexBuilds(backend, self.committer, self.region_locks, self.identifiers, self.usage)
         self.presence = DatabaseUsage(node_id, next_id, view, journal, is_alone=is_alone)

@@ -89,6 +89,7 @@ class Region:
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
         siblings, main: If this is one of a node's several processes (`workers`), the names of the others, and that of
             the main process unless it is this one. Otherwise both are empty.
+        is_sibling: Checks whether a node number is that of one of the `siblings`.
         fixed_coordinator: The name of the main process if the region is a single node, otherwise "".
     """
 
@@ -109,6 +110,7 @@ class Region:
         self.lost_at: dict[str, float] = {}
         self.siblings: Set[str] = frozenset()
         self.main = self.fixed_coordinator = ""
+        self.is_sibling: Callable[[int], bool] = lambda node_id: False
         self._endpoint = endpoint
         self._roster = roster
         self._monotonic = monotonic

@@ -200,12 +200,14 @@ class Slots:
         held: By slot name, the process ID of the local session that streams from the slot or created it as a temporary
             slot.
         counters: Statistics by slot name.
+        is_sibling: Checks whether a node number is that of another process of this node (`workers`).
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self.held: dict[str, int] = {}
         self.counters: defaultdict[str, SlotCounters] = defaultdict(SlotCounters)
+        self.is_sibling: Callable[[int], bool] = lambda node_id: False
         self._cleaning: set[str] = set()
 
     def all(self) -> list[Slot]:
@@ -396,6 +398,8 @@ class Slots:
                 hint="Use sys.drop_webhook to drop the webhook and its slot.",
             )
         if slot.node == self._node.node_id and self.held.get(slot.name, pid) != pid:
+            raise in_use(slot)
+        if slot.is_active and self.is_sibling(slot.node):
             raise in_use(slot)
 
     def confirm(self, name: str, lsn: int, pid: int, done: Done) -> None:

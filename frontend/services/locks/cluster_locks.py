@@ -11,7 +11,8 @@ reads them from the storage view on demand.
 
 **Node failure.** A node with tickets writes a heartbeat every `RENEWAL_SECONDS`. If none arrives for `GONE_SECONDS`,
 any other node revokes its tickets. A node that has been unable to commit a heartbeat for `CUT_OFF_SECONDS`, which is
-shorter, has terminated the sessions that held them by then. Both intervals are measured with monotonic clocks.
+shorter, has terminated the sessions that held them by then. Both intervals are measured with monotonic clocks. The
+processes of a single node need neither, because the main process ends the lease of a worker that has died.
 
 **Fencing.** If the timeouts fire late because a machine was paused, the journal decides. The event that revokes a
 ticket lists the ticket number among its catalog changes, and every transaction of a session lists the session's tickets
@@ -40,9 +41,11 @@ from frontend.services.locks.advisory_locks import (
     LockKey,
 )
 from frontend.services.node_leases import has_left
+from frontend.services.region import ANSWER_SECONDS_MAX, Region
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
+from journal.remote.channel import Kind
 from storage.encoding import keys
 from storage.encoding.messages import LOCKS_STORAGE_ID
 from storage.store import all_pairs
@@ -66,6 +69,8 @@ _INSERT = int(WriteKind.INSERT)
 _UPDATE = int(WriteKind.UPDATE)
 _UNCHECKED = int(WriteKind.UNCHECKED)
 _EXCLUSIVE = int(LockStrength.EXCLUSIVE)
+_OWNED = Kind[list[int], tuple[int, list[int]]]("owned advisory locks")
+"""Asks which of some ticket numbers a process's sessions have not released. The reply begins with its node number."""
 
 logger = logging.getLogger(__name__)
 
@@ -117,19 +122,23 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
         view: StorageView,
         journal: Proposer,
         monotonic: Callable[[], float],
+        region: Region,
     ) -> None:
         super().__init__(node_id, next_number)
+        self._region = region
         self._view = view
         self._journal = journal
         self._monotonic = monotonic
         self._own: dict[int, AdvisoryLockRequest] = {}  # tickets of this node's sessions, by number
         self._leaving: set[int] = set()  # released tickets whose deletion is not committed yet
+        self._leaving_elsewhere: set[int] = set()  # the same for the node's other processes, as far as known
         self._known: dict[int, AdvisoryLockRequest] = {}  # all queued tickets, while the queues are tracked
         self._is_following = False
         self._heartbeats: dict[int, _Heartbeat] = {}  # by id of the other node
         self._alive_at = 0.0  # send time of this node's latest committed heartbeat or ticket
         self._heartbeat_at = 0.0  # send time of the last heartbeat
         self._entered_at = 0.0  # time of the last lock request on this node
+        region.serve(_OWNED, lambda link, numbers, reply: reply((node_id, [*self._own.keys() & numbers])))
 
     # ── the queues ─────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -202,7 +211,24 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
 
     def would_wait(self, ticket: AdvisoryLockRequest) -> bool:
         """Check whether another session's request blocks this lock request, ignoring those this node is deleting."""
-        return any(other.number not in self._leaving for other in self.queues().blockers(ticket))
+        numbers = {other.number for other in self.queues().blockers(ticket)}
+        return bool(numbers - self._leaving - self._leaving_elsewhere)
+
+    def learn_releases(self, ticket: AdvisoryLockRequest, done: Done) -> None:
+        """Make `would_wait` ignore the locks that the node's other processes are releasing, and then call `done`.
+
+        COMMIT does not wait for the release of its locks, so the client's next statement may still find them.
+        """
+        region = self._region
+        owners = {other.number: other.node for other in self.queues().blockers(ticket) if region.is_sibling(other.node)}
+
+        def answered(replies: dict[str, tuple[int, list[int]]]) -> None:
+            for node, owned in replies.values():
+                self._leaving_elsewhere |= {number for number in owners if owners[number] == node} - {*owned}
+            done(COMMITTED)
+
+        among = region.siblings if owners else frozenset[str]()
+        region.ask_all(_OWNED, [*owners], answered, seconds_max=ANSWER_SECONDS_MAX, among=among)
 
     def enter(self, ticket: AdvisoryLockRequest, done: Done) -> None:
         """Queue a lock request by committing its row; call `done` with the verdict, or an error if the commit
@@ -265,7 +291,7 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
         """
         now = self._monotonic()
         if self._own:
-            if now - self._alive_at > CUT_OFF_SECONDS:
+            if now - self._alive_at > CUT_OFF_SECONDS and not self._region.fixed_coordinator:
                 self._give_up()
             elif now - self._heartbeat_at > RENEWAL_SECONDS:
                 self._renew(now)
@@ -277,10 +303,12 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
                 others[ticket.node].append(ticket)
             elif ticket.number not in self._own and ticket.number not in self._leaving:
                 self._remove(ticket, lambda _: None)
+        self._leaving_elsewhere &= {ticket.number for tickets in others.values() for ticket in tickets}
         for node in self._heartbeats.keys() - others.keys():
             del self._heartbeats[node]
         for node, tickets in others.items():
-            self._watch(node, tickets, now)
+            if not (self._region.fixed_coordinator and self._region.is_sibling(node)):
+                self._watch(node, tickets, now)
 
     def _renew(self, now: float) -> None:
         self._heartbeat_at = now
@@ -302,16 +330,15 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
             ticket.on_lost()
 
     def _watch(self, node: int, tickets: list[AdvisoryLockRequest], now: float) -> None:
-        """Revoke another node's tickets if it has committed no heartbeat or ticket for `GONE_SECONDS`."""
+        """Revoke another node's tickets if it has left, or committed no heartbeat or ticket for `GONE_SECONDS`."""
         view = self._view
         key = _HEARTBEATS + _NODE.pack(node)
         heartbeat = view.store.get_version(key, view.snapshot)
         latest = max([ticket.version for ticket in tickets] + [heartbeat[0] if heartbeat is not None else 0])
         known = self._heartbeats.get(node)
         if known is None or known.commit_ts != latest:
-            # A gateway that lives only for seconds would never see the timeout.
-            self._heartbeats[node] = _Heartbeat(latest, now - GONE_SECONDS if has_left(view, node) else now)
-        elif now - known.seen_at > GONE_SECONDS:
+            known = self._heartbeats[node] = _Heartbeat(latest, now)
+        if now - known.seen_at > GONE_SECONDS or has_left(view, node):
             logger.warning("node %d has stopped sending heartbeats: revoking its %d advisory locks", node, len(tickets))
             self._heartbeats[node] = _Heartbeat(latest, now)  # delay the retry in case the proposal fails
             writes: list[Write] = [(_row_key(ticket), b"", _UNCHECKED) for ticket in tickets]

@@ -123,7 +123,9 @@ class SessionLocks:
         """Add the ticket to the lock's queue, and return whether the lock was granted."""
         locks = self._locks
         if not waits and locks.would_wait(ticket):
-            return False
+            yield from self._session.wait_for_verdict(partial(locks.learn_releases, ticket))
+            if locks.would_wait(ticket):
+                return False
         ticket.on_lost = partial(self._session.connection.loop.call_soon, self._lost)
         leave = partial(locks.leave, ticket, _ignore)
         yield from self._session.wait_for_verdict(partial(locks.enter, ticket), leave)

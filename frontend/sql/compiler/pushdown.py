@@ -31,7 +31,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import AccessPath
-from frontend.types import oids
+from frontend.sql.plan.stored_orders import STORED_ORDERS
 from storage.catalog.type_oids import form_of
 from storage.optimizations import ENABLED
 from storage.pushdown import INTEGERS, Condition, Cut, Operator, Order, Pushdown, Role
@@ -46,17 +46,6 @@ TESTS_MAX = 32
 WEIGHT = -1
 """The column id of the number of table rows that a merged or cut row stands for. Real column ids are positive."""
 
-_PLAIN_TYPES = (
-    oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.BOOL, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ,
-    oids.TEXT, oids.VARCHAR, oids.NAME, oids.UUID, oids.BYTEA,
-)  # fmt: skip
-_ORDERS: dict[int, Order] = {
-    **dict.fromkeys(_PLAIN_TYPES, "plain"),
-    oids.FLOAT4: "float",
-    oids.FLOAT8: "float",
-    oids.NUMERIC: "numeric",
-    oids.BPCHAR: "padded",
-}
 _OPERATORS: dict[str, Operator] = {"eq": "in", "ne": "not in", "lt": "<", "le": "<=", "gt": ">", "ge": ">="}
 _PLAIN_COMPARISONS = {
     f"({{0}} {sign} {{1}})": _OPERATORS[name]
@@ -178,7 +167,7 @@ def _longest_literal(pattern: str | None) -> Sequence[str | None]:
 
 
 def _order_of(scan: logical.Scan, attribute: int) -> Order | None:
-    return _ORDERS.get(form_of(scan.table.columns[attribute - 1].type))
+    return STORED_ORDERS.get(form_of(scan.table.columns[attribute - 1].type))
 
 
 def _unconverted(expression: logical.Expression) -> logical.Expression:
@@ -436,7 +425,7 @@ def _plan_merge(
         if role is None or not attribute:
             return None
         argument, order = call.arguments[0], _order_of(plan.scan, attribute)
-        if role != "count" and (order is None or order != _ORDERS.get(argument.type) or any(call.collators)):
+        if role != "count" and (order is None or order != STORED_ORDERS.get(argument.type) or any(call.collators)):
             return None
         plan.partials.append(Partial(WEIGHT - 1 - len(plan.partials), attribute, role))
         rewritten.append(replace(call, arguments=(logical.ColumnRef(type=argument.type, id=plan.partials[-1].id),)))
@@ -457,7 +446,11 @@ def push_cut(pipe: Pipeline, node: logical.Sort, needed: frozenset[int], bound: 
         return
     plan, attribute = source.plan, source.attribute_of(key.expression)
     order = _order_of(plan.scan, attribute) if attribute else None
-    if order is None or order != _ORDERS.get(key.expression.type) or min(source.attributes_in(node.keys, needed)) <= 0:
+    if (
+        order is None
+        or order != STORED_ORDERS.get(key.expression.type)
+        or min(source.attributes_in(node.keys, needed)) <= 0
+    ):
         return
     if key.collator is None or key.collator.order is None:
         plan.cut = Cut(attribute - 1, order, key.descending, key.nulls_first, len(plan.operands))

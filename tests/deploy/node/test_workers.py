@@ -224,6 +224,16 @@ def test_notifications_and_advisory_locks(each: list[Connection]) -> None:
         assert value(receiver, "SELECT pg_try_advisory_xact_lock(7)")
 
 
+def test_an_advisory_lock_is_free_when_its_commit_has_returned(each: list[Connection]) -> None:
+    for one in each * 10:
+        assert value(one, "SELECT pg_try_advisory_xact_lock(6)")
+    for holder, other in itertools.permutations(each, 2):
+        with holder.transaction():
+            holder.execute("SELECT pg_advisory_xact_lock(6)")
+            assert not value(other, "SELECT pg_try_advisory_xact_lock(6)")
+        assert value(other, "SELECT pg_try_advisory_xact_lock(6)")
+
+
 def test_sequence_values_are_unique_and_follow_setval(each: list[Connection]) -> None:
     each[0].execute("CREATE SEQUENCE s")
     drawn = [
@@ -298,6 +308,22 @@ def test_replication_slots(each: list[Connection]) -> None:
     assert [value(one, "SELECT total_txns FROM pg_stat_replication_slots") for one in each] == [6] * COUNT
     each[2].execute("SELECT pg_drop_replication_slot('slot')")
     assert value(each[0], "SELECT count(*) FROM pg_replication_slots") == 0
+
+
+def test_an_active_slot_is_neither_dropped_nor_taken_over(node: Server, each: list[Connection]) -> None:
+    each[0].execute("CREATE PUBLICATION empty")
+    start = b"START_REPLICATION SLOT busy LOGICAL 0/0 (proto_version '1', publication_names 'empty')"
+    for number in range(COUNT):
+        each[0].execute("SELECT pg_create_logical_replication_slot('busy', 'pgoutput')")
+        with sessions(node, replication="database") as consumers:
+            assert consumers.pop(number).pgconn.exec_(start).status == psycopg.pq.ExecStatus.COPY_BOTH
+            for other in consumers:
+                assert b"is active for PID" in other.pgconn.exec_(start).error_message
+            for other in each:
+                with pytest.raises(errors.ObjectInUse):
+                    other.execute("SELECT pg_drop_replication_slot('busy')")
+        eventually(lambda: value(each[0], "SELECT NOT active FROM pg_replication_slots"))
+        each[number].execute("SELECT pg_drop_replication_slot('busy')")
 
 
 def test_metrics_status_and_audit_log(node: Server, each: list[Connection]) -> None:
@@ -445,11 +471,11 @@ def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
 
 
 @pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=soak)])
-def test_a_stalled_main_process_keeps_the_row_locks(node: Server, each: list[Connection], pause_seconds: int) -> None:
+def test_a_stalled_main_process_keeps_the_locks(node: Server, each: list[Connection], pause_seconds: int) -> None:
     each[0].execute("DROP TABLE IF EXISTS held; CREATE TABLE held AS SELECT 0 AS n")
     main, logged = psutil.Process(node.pid), len(node.log.read_text())
     with ThreadPoolExecutor(1) as pool, each[1].transaction():
-        each[1].execute("UPDATE held SET n = n + 1")
+        each[1].execute("UPDATE held SET n = n + 1; SELECT pg_advisory_xact_lock(8)")
         main.suspend()
         time.sleep(pause_seconds)
         main.resume()

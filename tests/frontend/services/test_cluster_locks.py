@@ -19,6 +19,7 @@ import pytest
 from frontend.errors import SqlError
 from frontend.services.locks.advisory_locks import AdvisoryLockRequest, LockKey
 from frontend.services.locks.cluster_locks import CUT_OFF_SECONDS, GONE_SECONDS, ClusterAdvisoryLocks
+from frontend.services.region import Region
 from journal.adjudication.adjudicator import Adjudicator
 from journal.event import Event, Outcome, Proposal, Verdict
 from storage.view import StorageView
@@ -47,7 +48,7 @@ class Cluster:
         """Return the lock manager of a newly started process on `node`."""
         self.views[node].observers = ()
         return ClusterAdvisoryLocks(
-            node, lambda: next(self.numbers), self.views[node], JournalLink(self, node), lambda: self.now
+            node, lambda: next(self.numbers), self.views[node], JournalLink(self, node), lambda: self.now, Region()
         )
 
     def propose(self, node: int, proposal: Proposal) -> Verdict:

@@ -251,6 +251,11 @@ def test_session_functions(node: Server, connection: Connection) -> None:
         assert value(other, "select sys.current_session_id()") != own
 
 
+def test_supported_datatypes_name_those_of_the_pushdown(connection: Connection) -> None:
+    pushed = dict(connection.execute("select name, supported_in_pushdown from sys.supported_datatypes()").fetchall())
+    assert [pushed[name] for name in ("integer", "numeric", "text", "jsonb")] == [True, True, True, False]
+
+
 def test_supported_datatypes_agree_with_ddl(connection: Connection) -> None:
     types = connection.execute("select name, supported_in_index from sys.supported_datatypes()").fetchall()
     assert {("integer", True), ("json", False)} <= set(types)

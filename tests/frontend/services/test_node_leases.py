@@ -28,6 +28,7 @@ from frontend.services.node_leases import (
     has_expired_leases,
     has_left,
 )
+from frontend.services.region import Region
 from journal.configuration import Peer
 from journal.event import Outcome, Proposal, Verdict
 from journal.proposals.transaction_ids import BLOCK_MAX, LEASED_NODES, NODE_BITS
@@ -119,7 +120,9 @@ def test_a_silent_gateway_loses_its_number_and_stops(cluster: Cluster) -> None:
 
 def test_a_later_gateway_needs_only_seconds_to_clean_up_after_a_dead_one(cluster: Cluster) -> None:
     view, dead, expiry = cluster.views[MEMBER], Host(cluster, 2).start(), expiry_of(cluster)
-    holder = ClusterAdvisoryLocks(dead.number, dead.ids.next, cluster.views[2], Host(cluster, 2), lambda: cluster.now)
+    holder = ClusterAdvisoryLocks(
+        dead.number, dead.ids.next, cluster.views[2], Host(cluster, 2), lambda: cluster.now, Region()
+    )
     holder.enter(AdvisoryLockRequest(dead.ids.next(), KEY, dead.number, 1, False, 0), lambda _: None)
     cluster.now += EXPIRY_SECONDS + 1
     Host(cluster, 3).start()

@@ -10,6 +10,7 @@ from frontend.evaluation.context import Context
 from frontend.settings.profiles import profile_of
 from frontend.sql.dsql import checks, rules
 from frontend.sql.parser.statements import parse
+from frontend.sql.plan.stored_orders import STORED_ORDERS
 from frontend.sql.system_catalog.relations import default_operator_class
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, is_array, is_supported
@@ -20,15 +21,15 @@ from storage.encoding import keys
 def supported_datatypes(context: Context) -> Iterator[tuple[str, bool, bool]]:
     """List Boreal's built-in data types, without arrays, as (`name`, `supported_in_index`, `supported_in_pushdown`).
 
-    The last column is always false, because Boreal does not push filters down to storage nodes. Only its name is known
-    to be the same in Aurora DSQL. Under the profile `dsql-strict`, the list has DSQL's types.
+    The last column says whether storage nodes can evaluate comparisons of the type. Only its name is known to be the
+    same in Aurora DSQL. Under the profile `dsql-strict`, the list has DSQL's types.
     """
     is_strict = profile_of(context).is_strict
     for oid, row in pg_type_rows().items():
         if is_strict and row.name in rules.COLUMN_TYPES:
-            yield format_type(oid), row.name in rules.KEY_TYPES, False
+            yield format_type(oid), row.name in rules.KEY_TYPES, oid in STORED_ORDERS
         elif not is_strict and row.kind in "brm" and not is_array(oid) and is_supported(oid):
-            yield format_type(oid), bool(default_operator_class(oid)) and keys.is_indexable(oid), False
+            yield format_type(oid), bool(default_operator_class(oid)) and keys.is_indexable(oid), oid in STORED_ORDERS
 
 
 @set_returning("sys.dsql_refusals(text)")
