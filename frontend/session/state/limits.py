@@ -84,8 +84,11 @@ class Limits:
             self._transaction_timer = None
 
     def _too_long(self) -> None:
-        self._transaction_timer, transaction = None, self._block.transaction
-        is_open = transaction is not None or self._block.state.in_block or self._tasks.running
+        block = self._block
+        self._transaction_timer, transaction = None, block.transaction
+        if not self._settings.amount("transaction_timeout"):  # The running statement has turned it off.
+            return
+        is_open = transaction is not None or block.state.in_block or self._tasks.running
         if is_open and not (transaction is not None and transaction.proposed):  # The client must learn the outcome.
             message = "terminating connection due to transaction timeout"
             self._connection.terminate(SqlError("25P04", message, severity="FATAL"))

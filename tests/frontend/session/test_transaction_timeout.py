@@ -43,6 +43,15 @@ def test_an_idle_transaction_loses_its_locks(boreal: Server) -> None:
 
 
 @pytest.mark.long
+def test_a_running_statement_can_turn_the_timeout_off(boreal: Server) -> None:
+    with psycopg.connect(boreal.dsn, autocommit=True) as connection:
+        sql = "SELECT set_config('transaction_timeout', %s, false), pg_sleep(%s)"
+        connection.execute(sql, ["0", 0])  # loads the code, which a slow machine might not do within the timeout
+        connection.execute("SET transaction_timeout = '2s'")
+        connection.execute(sql, ["0", 2.2])
+
+
+@pytest.mark.long
 def test_the_clock_starts_anew_for_each_transaction(boreal: Server) -> None:
     with psycopg.connect(boreal.dsn, autocommit=True, options="-c transaction_timeout=1s") as connection:
         began = time.monotonic()
