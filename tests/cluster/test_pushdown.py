@@ -319,9 +319,41 @@ def test_row_security(gateway: Connection) -> None:
         assert texts(gateway, "SELECT pin FROM secret ORDER BY pin DESC LIMIT 1") == [(b"9",)]
         for sql in ("SELECT count(*) FROM secret WHERE pin = {}", "SELECT id FROM secret WHERE pin = {} LIMIT 1"):
             plan = explained(gateway, sql.format(42))
-            assert "Storage Filter" in plan
+            assert ("Storage Filter" in plan) == (policy == "tenant = 1")
             assert plan.replace("42", "43") == explained(gateway, sql.format(43))
     gateway.execute("ROLLBACK")
+
+
+def round_trips(connection: Connection, sql: str) -> Any:
+    return value(connection, f"EXPLAIN (ANALYZE, FORMAT JSON) {sql}")[0]["Storage Round Trips"]
+
+
+def test_round_trips_do_not_depend_on_hidden_values(gateway: Connection) -> None:
+    """A reply ends after 8 matches, and a prefetched key stays in the cache. Neither may show the pin of row 8."""
+    gateway.execute("""
+        CREATE TABLE vault (id int PRIMARY KEY, tenant int, pin int);
+        INSERT INTO vault SELECT i, 2, i * 100 FROM generate_series(1, 200) i;
+        CREATE TABLE probe AS SELECT generate_series(50000, 53000) AS id;
+        ALTER TABLE probe ADD PRIMARY KEY (id);
+        ALTER TABLE vault ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON vault USING ((SELECT id FROM probe WHERE id = vault.tenant) > 0);
+        CREATE TABLE safe AS SELECT * FROM vault;
+        CREATE VIEW barrier WITH (security_barrier) AS SELECT * FROM safe WHERE tenant + 0 = 1;
+        ALTER TABLE safe ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON safe USING (tenant + 0 = 1);
+        GRANT SELECT ON vault, probe, safe, barrier TO pushdown_tenant;
+        ANALYZE vault, probe, safe;
+        SET ROLE pushdown_tenant
+    """)
+    for relation in ("safe", "barrier"):
+        sql = f"SELECT FROM {relation} WHERE id < 8 OR id = 8 AND pin > {{}} LIMIT 1"
+        assert "Storage" not in explained(gateway, sql.format(799))
+        assert "Storage" not in explained(gateway, f"SELECT pin, count(*) FROM {relation} GROUP BY pin")
+    gateway.execute("""
+        SELECT v.id FROM (VALUES (6), (7)) s (n)
+        LEFT JOIN vault v ON v.id > n AND v.id < n + 3 AND (SELECT id FROM probe WHERE id = v.pin) > n
+    """)
+    assert [round_trips(gateway, f"SELECT FROM probe WHERE id = {pin}") for pin in (801, 800)] == [1, 1]
 
 
 # ── bytes and round trips ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -359,6 +391,13 @@ def test_a_scan_moves_a_hundredth_of_the_table(cluster: ScaleOut, gateway: Conne
     assert 0 < received_bytes(cluster, gateway, sql) <= table_bytes / 100
 
 
+def test_a_reply_does_not_repeat_a_value_for_each_aggregate(cluster: ScaleOut, gateway: Connection) -> None:
+    gateway.execute("CREATE TABLE wide AS SELECT 0 AS n, repeat('x', 100000) AS note")
+    sql = f"SELECT {' + '.join(f'count(note) FILTER (WHERE n < {number})' for number in range(30))} FROM wide"
+    assert value(gateway, sql) == 29
+    assert received_bytes(cluster, gateway, sql) < 500_000
+
+
 def test_merging_ends_if_there_are_too_many_groups(gateway: Connection) -> None:
     sql = "SELECT count(*), sum(n), max(n) FROM (SELECT count(*) AS n FROM sale GROUP BY v) q"
     assert gateway.execute(sql).fetchall() == [(10_007, ROWS, 2)]
@@ -387,9 +426,6 @@ def test_1000_lookups_take_20_round_trips(cluster: ScaleOut, gateway: Connection
 
 
 def test_explain_counts_round_trips(cluster: ScaleOut) -> None:
-    def round_trips(connection: Connection, sql: str) -> Any:
-        return value(connection, f"EXPLAIN (ANALYZE, FORMAT JSON) {sql}")[0]["Storage Round Trips"]
-
     with cluster.gateways[1].connect() as gateway, cluster.gateways[2].connect() as forking:
         assert [round_trips(gateway, "SELECT v FROM sale WHERE code = 77") for _ in range(2)] == [2, 0]
         assert texts(gateway, "EXPLAIN ANALYZE SELECT 1")[-1] == (b"Storage Round Trips: 0",)

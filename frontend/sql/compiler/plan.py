@@ -297,6 +297,7 @@ class PlanCompiler:
         self.changes_settings = False  # If True, stable functions may change value during the statement.
         self.modifies_once = True  # The statement has at most one INSERT, UPDATE, DELETE or MERGE.
         self.calls_routines = False  # Other statements may read and write between two rows of this one.
+        self.hides_rows = False  # Parts of a filter may belong to a policy or a security barrier view.
         self.writes_after_reading = False  # The statement reads one row, and nothing after it has written.
         self.written = -1  # Frame slot of the set of rows that such a statement has itself written.
         self.queue = -1  # Frame slot of the foreign key work queued for the end of the statement.
@@ -311,7 +312,7 @@ class PlanCompiler:
         ids = [column.id for column in statement.columns]
         is_volatile = walk.is_volatile(plan)
         self.changes_settings = is_volatile and walk.changes_settings(plan)
-        self.calls_routines = statement.calls_routines
+        self.calls_routines, self.hides_rows = statement.calls_routines, statement.hides_rows
         self.modifies_once = len(walk.find(plan, _MODIFICATIONS)) <= 1
         self.writes_after_reading = ENABLED.single_row_changes and not self.calls_routines and _changes_one_row(plan)
 

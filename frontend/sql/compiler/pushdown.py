@@ -10,8 +10,9 @@ the whole filter again. For a merged row, which has the values of the group's fi
 whole group: its rows have all passed the conditions that were sent *exactly*, and are identical in every column that
 any other expression uses.
 
-Only the filter directly above the scan is sent. The planner has already decided that its conditions may see the rows
-that a policy hides.
+Only the filter directly above the scan is sent. The size of the replies decides the number of round trips, which
+EXPLAIN ANALYZE shows. In a statement with policies or security barrier views, a filter is therefore sent entirely or
+not at all. The unsent part might hide rows, whose values a role could then test with the other part.
 """
 
 from __future__ import annotations
@@ -229,7 +230,7 @@ def _plan_scan(pipe: Pipeline, node: logical.Plan) -> PushdownPlan | None:
             plan.unsettled += parts[number:]
             break
         translation.add(part)
-    return plan
+    return None if plan.unsettled and pipe.plans.hides_rows else plan
 
 
 class _Translation:
@@ -387,7 +388,8 @@ def _source(pipe: Pipeline, above: Sequence[logical.Project | logical.Filter], l
     plan = _plan_scan(pipe, lowest)
     if plan is None or (isinstance(plan.scan.path, AccessPath) and plan.scan.path.reverse):
         return None
-    return _Source(plan, above)
+    source = _Source(plan, above)
+    return source if source.is_settled or not pipe.plans.hides_rows else None
 
 
 def push_merge(
@@ -422,6 +424,7 @@ def _plan_merge(
     """Add the merge to the source's plan, and return the same as `push_merge`."""
     plan, identical = source.plan, [*keys]
     rewritten: list[logical.AggregateCall] = []
+    partials: dict[tuple[int, Role], Partial] = {}
     for call in calls:
         if call.order_by or call.within_group or is_routine(call.proc_oid):
             return None
@@ -438,8 +441,10 @@ def _plan_merge(
         argument, order = call.arguments[0], _order_of(plan.scan, attribute)
         if role != "count" and (order is None or order != _ORDERS.get(argument.type) or any(call.collators)):
             return None
-        plan.partials.append(Partial(WEIGHT - 1 - len(plan.partials), attribute, role))
-        rewritten.append(replace(call, arguments=(logical.ColumnRef(type=argument.type, id=plan.partials[-1].id),)))
+        # Calls share a partial aggregate, or else a reply could repeat a long value any number of times.
+        shared = partials.setdefault((attribute, role), Partial(WEIGHT - 1 - len(partials), attribute, role))
+        rewritten.append(replace(call, arguments=(logical.ColumnRef(type=argument.type, id=shared.id),)))
+    plan.partials = [*partials.values()]
     plan.keys, plan.calls = source.filtered | source.attributes_in(tuple(identical)), calls
     # Python takes the floats 0 and -0 for the same key. Rows that differ in their primary key would never be merged.
     if any(number <= 0 or _order_of(plan.scan, number) in (None, "float") for number in plan.keys):

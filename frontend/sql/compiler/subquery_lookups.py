@@ -46,7 +46,9 @@ def filter_with_lookups(pipe: Pipeline, node: logical.Filter) -> logical.Filter:
                 source = replace(node, condition=before)
             rest = walk.conjunction(parts[number:])
             assert rest is not None
-            return replace(node, input=with_lookups(pipe, source, rest), condition=rest)
+            # If `part` is a policy, the keys of later lookups could show the values of hidden rows in the row cache.
+            prefetched = with_lookups(pipe, source, part if pipe.plans.hides_rows else rest)
+            return replace(node, input=prefetched, condition=rest)
     return node
 
 

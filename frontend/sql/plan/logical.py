@@ -1018,6 +1018,8 @@ class BoundStatement:
         depends_on_bind_time: True if a literal such as 'now' was resolved to the time of binding, or if a literal's
             domain checks ran, which can change the session. The plan must then not be shared through the plan cache.
         calls_routines: True if other statements may run inside this one, in functions or triggers.
+        hides_rows: True if a policy or a security barrier view applies. The planner sets it, because a physical plan
+            does not mark their conditions.
     """
 
     plan: Plan
@@ -1033,3 +1035,4 @@ class BoundStatement:
     cost: float = 0.0
     depends_on_bind_time: bool = False
     calls_routines: bool = False
+    hides_rows: bool = False

@@ -108,7 +108,8 @@ def plan(
     finished = with_one_time_filters(physical) if planner.has_one_time_filter and ENABLED.one_time_filters else physical
     if optimizations.check_plans:
         invariants.check(statement.plan, finished)
-    return replace(statement, plan=finished, cost=planner.cost(physical).total)
+    hides_rows = any(item.security for item in walk.find(statement.plan, logical.Filter))
+    return replace(statement, plan=finished, cost=planner.cost(physical).total, hides_rows=hides_rows)
 
 
 def _hashed_exists(exists: logical.Exists) -> logical.Expression:
