@@ -350,11 +350,12 @@ class StorageView:
             self.snapshot = frontier.commit_ts
 
     def _selected(self, events: Sequence[Event]) -> list[Event]:
-        """Return the events as `apply` takes them with `is_selected`. The last is always among them.
+        """Return the events as `apply` takes them with `is_selected`. The last complete one is always among them.
 
         Hot path: a member without tables drops nearly every event here.
         """
         (low, high), position, selected = self.bounds, self.frontier.position, []
+        last = next((event for event in reversed(events) if not event.more), None)  # It moves the frontier.
         for event in events:
             if event.position > position + 1:
                 raise CorruptData(f"view {self.path} is at position {position} and was given event {event.position}")
@@ -364,7 +365,7 @@ class StorageView:
                 if key < high and (key >= low or key.startswith(CATALOG_PREFIX)):  # no table lies below the catalog
                     break
             else:
-                if not (event.more or event.part or event.catalog_changes or event is events[-1]):
+                if not (event.more or event.part or event.catalog_changes or event is last):
                     continue
             selected.append(self._select(event))
         return selected

@@ -273,6 +273,15 @@ def test_the_frontier_over_foreign_events_survives_a_crash(tmp_path: Path) -> No
     view.close()
 
 
+def test_the_frontier_passes_a_foreign_event_before_the_first_part_of_another(tmp_path: Path) -> None:
+    view, writes = small_view(tmp_path, SYSTEM_KEYS), [(row_key(1001, 1), b"row", INSERT)]
+    view.apply([event(1, writes), event(2, writes, more=True)])
+    assert view.frontier.position == 1
+    view.apply([msgspec.structs.replace(event(2, []), part=1)])
+    assert view.frontier.position == 2
+    view.close()
+
+
 def test_a_system_view_made_from_a_whole_view_keeps_its_system_keys(tmp_path: Path) -> None:
     view = small_view(tmp_path / "view", ALL_KEYS)
     view.apply([ddl(1, [table_write(20000, 1000), (SEQUENCE, b"1", INSERT), (row_key(1000, 1), b"a", INSERT)])])
