@@ -36,7 +36,7 @@ from loadtest.target import free_port
 from storage import optimizations
 from tests.deploy.node.test_workers import sessions
 from tests.server import Server
-from tests.soak import soak
+from tests.soak import needs_full_node, soak
 
 TABLES = """
 create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
@@ -374,6 +374,7 @@ def test_forking(off: str) -> None:
 
 
 @pytest.mark.long
+@needs_full_node("it starts a single node with workers")
 @pytest.mark.parametrize("off", [pytest.param("shared_position", marks=soak), ""])
 def test_shared_position(off: str) -> None:
     """A worker that is not behind reads its cached rows while the main process is stopped."""

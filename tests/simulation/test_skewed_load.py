@@ -63,13 +63,16 @@ async def _scenario(nodes: ScaleOut, client: SqlClient) -> None:
     assert max(shares[-3:]) < 1 / 4 / 0.7
     assert sum(changes[-1]) - sum(changes[-3]) <= 4  # rates of a few requests a second are noisy
     count = len(nodes.range_map.ranges)
-    for _ in range(10):  # the other clients keep a few ranges warm
+    await asyncio.sleep(PERIOD_SECONDS)  # The measured load lags, and may still cause a split.
+    assert cluster.counts["merges"] == changes[-1][2]
+    splits = cluster.counts["splits"]
+    for _ in range(9):  # the other clients keep a few ranges warm
         await asyncio.sleep(PERIOD_SECONDS)
         print(f"{len(nodes.range_map.ranges)} ranges, {cluster.counts['splits']} splits", flush=True)
         if len(nodes.range_map.ranges) <= count // 3:
             break
     assert len(nodes.range_map.ranges) <= count // 3
-    assert cluster.counts["splits"] == changes[-1][0]
+    assert cluster.counts["splits"] == splits  # no merged range is split again
 
 
 @soak
