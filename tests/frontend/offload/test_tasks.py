@@ -62,6 +62,12 @@ def bench() -> Iterator[Bench]:
     made.loop.close()
 
 
+@pytest.fixture
+def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a task in its first time slice, however long the machine pauses."""
+    monkeypatch.setattr("frontend.offload.tasks.SLICE_SECONDS", 3600.0)
+
+
 def cancelled() -> SqlError:
     return SqlError("57014", "canceling statement due to user request")
 
@@ -81,6 +87,7 @@ def test_short_work_completes_without_suspending_the_connection(bench: Bench) ->
     assert not bench.runner.running
 
 
+@pytest.mark.usefixtures("long_slices")
 def test_an_error_of_the_first_slice_is_raised(bench: Bench) -> None:
     def fail() -> Steps:
         yield TICK
@@ -121,6 +128,7 @@ def test_a_later_error_is_passed_to_resume(bench: Bench) -> None:
     assert bench.error.sqlstate == "22012"
 
 
+@pytest.mark.usefixtures("long_slices")
 def test_other_exceptions_are_internal_errors(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     def fail() -> Steps:
         yield TICK
@@ -132,6 +140,7 @@ def test_other_exceptions_are_internal_errors(bench: Bench, caplog: pytest.LogCa
     assert "failed with an internal error" in caplog.text
 
 
+@pytest.mark.usefixtures("long_slices")
 def test_node_fatal_errors_are_not_swallowed(bench: Bench) -> None:
     class Broken(NodeFatal):
         pass
