@@ -136,8 +136,8 @@ class StorageView:
         bounds: The keys that the storage view has. A read of any other key finds nothing, so callers must check.
         derivations: The indexes that uncommitted transactions are deriving, by transaction id.
         observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
-            passed without its staged rows, and any event without writes outside the bounds. An event that has no
-            others may be left out. The callbacks must not raise.
+            passed without its staged rows. Writes outside the bounds are removed, and an event that is then empty may
+            be left out. The callbacks must not raise.
 
     Raises:
         CorruptData: The directory is not a storage view, has an unknown format, lacks some of the keys, or is damaged.

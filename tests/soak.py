@@ -20,7 +20,7 @@ IS_MAKE_TEST = not (SOAK or SCALE_OUT or WORKERS or os.environ.get("PORTABLE"))
 
 def needs_full_node(reason: str) -> pytest.MarkDecorator:
     """Return a marker that skips a test when its node is a stateless gateway or a worker (`tests.server`)."""
-    return pytest.mark.skipif(SCALE_OUT or WORKERS, reason=f"not through a stateless gateway: {reason}")
+    return pytest.mark.skipif(SCALE_OUT or WORKERS, reason=f"needs a full node with one process: {reason}")
 
 
 def sample(name: str, one_in: int) -> list[pytest.MarkDecorator]:

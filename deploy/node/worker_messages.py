@@ -64,8 +64,8 @@ class SharedMemory:
     Attributes:
         position: One element: the journal position of the main process's storage view, if that has the tables.
         sessions: By process number, the authenticated connections.
-        balances: By process number, all open connections less those that the worker has ever received. The main
-            process adds those that it has sent, and so also counts the ones that are on their way.
+        balances: By process number, the worker's open connections minus all that it has received. Adding all that
+            were sent to it gives its load, including the connections that it has not received yet.
     """
 
     def __init__(self, file: Path) -> None:

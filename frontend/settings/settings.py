@@ -739,12 +739,8 @@ def _remaining_settings() -> Iterator[Definition]:
     """Yield PostgreSQL's other session parameters. One without a reason to be ignored accepts only its default."""
     named = {definition.name for definition in (*EFFECTIVE, *_WITHOUT_EFFECT)}
     for row in _postgresql_settings().values():
-        name, unit, default, values = (
-            row["name"],
-            row["unit"] or "",
-            row["boot_val"] or "",
-            tuple(row["enumvals"] or ()),
-        )
+        name, unit, default = row["name"], row["unit"] or "", row["boot_val"] or ""
+        values = tuple(row["enumvals"] or ())
         if name in named or row["context"] not in SESSION_CONTEXTS:
             continue
         if unit:

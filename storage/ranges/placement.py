@@ -210,9 +210,7 @@ class _Step:
         }
         self._ranges = [*current.ranges] or [KeyRange(FIRST_KEY, END_KEY, ())]
         self._weights: list[int] = []
-        self._unsettled: dict[
-            int, None
-        ] = {}  # the places of the ranges that are not at rest, or that this step changes
+        self._unsettled: dict[int, None] = {}  # the places of ranges that are not at rest, or that this step changes
         self._reserved: set[int] = set()  # those of the ranges that must not move, because of a split or a merge
         self._small: list[int] = []
         self._large: list[int] = []

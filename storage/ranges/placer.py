@@ -246,9 +246,8 @@ class Placer:
         current, counts = self._map(), Counter[int]()
         reachable = {name for name in current.nodes if self._is_reachable(name)}
         for replicas, count in current.placements().items():
-            counts[sum(one.node in reachable and (one.is_leaving or one.state == "serving") for one in replicas)] += (
-                count
-            )
+            serving = sum(one.node in reachable and (one.is_leaving or one.state == "serving") for one in replicas)
+            counts[serving] += count
         return counts
 
     async def _paced(self, work: Generator[None, None, Result]) -> Result:

@@ -398,7 +398,7 @@ def test_a_reply_does_not_repeat_a_value_for_each_aggregate(cluster: ScaleOut, g
     assert received_bytes(cluster, gateway, sql) < 500_000
 
 
-def test_merging_ends_if_there_are_too_many_groups(gateway: Connection) -> None:
+def test_groups_are_right_if_merging_ends_during_the_scan(gateway: Connection) -> None:
     sql = "SELECT count(*), sum(n), max(n) FROM (SELECT count(*) AS n FROM sale GROUP BY v) q"
     assert gateway.execute(sql).fetchall() == [(10_007, ROWS, 2)]
 

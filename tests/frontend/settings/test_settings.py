@@ -17,7 +17,15 @@ import psycopg
 import pytest
 
 from frontend.errors import SqlError
-from frontend.settings.settings import EFFECTIVE, HARMLESS, SESSION_CONTEXTS, Settings, definitions, split_identifiers
+from frontend.settings.settings import (
+    EFFECTIVE,
+    HARMLESS,
+    SESSION_CONTEXTS,
+    Settings,
+    definitions,
+    postgresql_setting_row,
+    split_identifiers,
+)
 from tests.oracle import Oracle
 
 Connection = psycopg.Connection[tuple[str, ...]]
@@ -194,13 +202,16 @@ def test_values(connection: Connection, name: str) -> None:
     definition = definitions()[name.lower()]
     parser = definition.parse.__name__
     fixed = parser == "_only_default" or (parser == "_choice" and len(definition.values) == 1)
+    is_fixed_string = fixed and (postgresql_setting_row(name.lower()) or {}).get("vartype") == "string"
     wrong = []
     for text in TEXTS:
         if parser == "_time_zone" and text in ODD_ZONES:
             continue
         expected, ours = answer(connection, name, text), our_answer(name, text)
-        if fixed and ((ours[0] and not expected[0]) or ours[0] == "0A000"):
-            continue  # Boreal supports only one value.
+        if fixed and ours[0] and not expected[0]:
+            continue  # PostgreSQL supports this value and Boreal rejects it.
+        if ours[0] == "0A000" and is_fixed_string:
+            continue  # Boreal does not parse a string of which it supports only the default.
         if expected != ours:
             wrong.append((text, expected, ours))
     assert wrong == []

@@ -213,7 +213,7 @@ def test_ranges_equal_the_model_through_splits_joins_and_crashes(
         met += ranges.met
         shutil.rmtree(ranges.path)
     joins = {f"joined with {what}" for what in ("other archives", "other horizons", "direct loads", "layers")}
-    assert first_seed or met.keys() >= {"with layers", "with staged rows", "crash before", "crash after", *joins}
+    assert first_seed or met.keys() == {"with layers", "with staged rows", "crash before", "crash after", *joins}
 
 
 def test_a_joined_view_has_the_earlier_erasure_and_counts_an_incomplete_event_once(tmp_path: Path) -> None:

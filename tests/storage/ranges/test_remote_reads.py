@@ -17,6 +17,7 @@ from storage.encoding import keys
 from storage.encoding.rows import encode_row
 from storage.encoding.versions import DamagedView
 from storage.mvcc.logical_sizes import finish
+from storage.pushdown import Pushdown
 from storage.ranges import gateway_view, read_server, remote_scans, remote_store, router
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.ranges.read_requests import GET, SCAN, VERSIONS
@@ -421,3 +422,28 @@ def test_counts_from_before_a_merge_and_after_the_next_split_are_not_added_up(tm
         assert (totals[1000].rows, is_exact) == (10, True)
 
     with_cluster(tmp_path, test, ("north", "north"))
+
+
+@pytest.mark.parametrize(("key_place", "is_merged_to_the_end"), [(0, False), (1, True)])
+def test_a_scan_stops_merging_rows_that_all_differ(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, key_place: int, is_merged_to_the_end: bool
+) -> None:
+    monkeypatch.setattr(read_server, "REDUCED_ROWS_MAX", 8)
+    monkeypatch.setattr(read_server, "EXAMINED_BYTES_MAX", 1)  # each reply has one page
+
+    def read(cluster: Cluster) -> list[Any]:
+        pushdown = Pushdown((key_place,), [None, None], roles=(("key", "plain"),))
+        scan, found = cluster.store.scan_reduced(LOW, HIGH, NEWEST, pushdown, None), list[Any]()
+        assert scan is not None
+        while not scan.done:
+            found += scan.fetch()
+        return found
+
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        load(cluster, 3000)
+        found = await waiting.call(read, cluster)
+        assert sum((*row, 1)[1] for row in found) == 3000
+        assert [len(row) == 2 for row in (found[0], found[-1])] == [True, is_merged_to_the_end]  # with a weight
+
+    with_cluster(tmp_path, test)
