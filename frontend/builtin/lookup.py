@@ -209,16 +209,15 @@ _CALLS_INDIRECTLY = re.compile("pg_input_|populate_record|_to_record|#=|ts_stat|
 
 def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
     """Return False if a stored definition certainly calls no user-defined routine. This does not parse the text."""
-    routines = catalog.all_members(Routine)
-    if stored is None or not routines:
+    if stored is None or not catalog.has_members(Routine):
         return False
 
     def calls(text: str) -> bool:
         if _CALLS_INDIRECTLY.search(text):
             return True
         if SEPARATOR in text:
-            return not used_oids(references_of(text)).isdisjoint([each.oid for each in routines])
-        return any(f".{quote_identifier(each.name)}(" in text for each in routines)
+            return any(isinstance(catalog.objects.get(oid), Routine) for oid in used_oids(references_of(text)))
+        return "." in text and any(f".{quote_identifier(each.name)}(" in text for each in catalog.all_members(Routine))
 
     if SEPARATOR in stored:
         is_cast = any(is_user_type(oid) or catalog.relation_of_type(oid) for oid in used_oids(references_of(stored)))

@@ -39,7 +39,12 @@ from frontend.evaluation.safepoints import (
     ROUTINE_STEPS,
     SUSPENDABLE,
 )
-from frontend.offload.interruptible import OFFLOADABLE_STEP, is_preemptible, is_switching_context
+from frontend.offload.interruptible import (
+    OFFLOADABLE_STEP,
+    is_building_shared_cache,
+    is_preemptible,
+    is_switching_context,
+)
 from frontend.offload.tasks import TaskRunner, schedule_slice
 from storage import waiting
 from storage.encoding.rows import restore_records
@@ -151,7 +156,7 @@ class Watchdog:
             # After `stop`, nothing could preempt the work again, and it would keep the node from exiting.
             schedule_slice(self._loop, lambda: None if self._loop is None else pending.finish())
             waiter.wait(pending)
-        elif lasted >= self._planning_seconds or not _is_planning(frame):
+        elif lasted >= self._planning_seconds or not _is_planning(frame) or is_building_shared_cache(frame):
             self._workers.offload(frame)
 
     def _charge(self, waiter: TaskRunner | waiting.Job | None) -> SqlError | None:

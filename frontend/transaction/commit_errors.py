@@ -149,9 +149,7 @@ def resolve_conflict_key(
     """
     storage_id = int.from_bytes(key[:4], "big")
     index_id = int.from_bytes(key[4:6], "big")
-    table = next(
-        (item for item in catalog.objects.values() if isinstance(item, Table) and item.storage == storage_id), None
-    )
+    table = catalog.table_stored_at(storage_id)
     if table is None or len(key) <= keys.PREFIX_LENGTH:
         return ConflictKey(table, (), None)
     index = next((item for item in catalog.indexes_of(table) if item.index_id == index_id), None)

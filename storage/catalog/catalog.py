@@ -24,15 +24,16 @@ database. `storage.catalog.databases` holds the catalogs of all databases. The r
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import re
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 import msgspec
 
 from storage.catalog import type_oids
+from storage.catalog.maps import KeyIndex, KeysOf, updated
 from storage.catalog.objects import (
     DATABASE_OID,
-    FIRST_TEMPORARY_OID,
     CatalogObject,
     Database,
     Extension,
@@ -50,12 +51,16 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
+from storage.catalog.objects import Sequence as SequenceRecord
+from storage.catalog.references import unresolved_texts
 
 Member = TypeVar("Member", bound=SchemaMember)
 Kind = TypeVar("Kind", bound=CatalogObject)
 Derived = TypeVar("Derived")
 
-_OFTEN_CHANGED = Relation | Schema | Database | None
+_MENTIONED_MIN = 1000
+_MENTION = re.compile(rb"(?<![0-9])[0-9]{4,10}(?![0-9])")
+"""Matches the numbers from `_MENTIONED_MIN` on that are short enough to be OIDs."""
 
 
 class Catalog:
@@ -72,7 +77,8 @@ class Catalog:
 
     __slots__ = (
         "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
-        "_derived", "_members", "_protected", "database_oid", "extensions", "objects", "temporary_schema", "version",
+        "_database_by_name", "_derived", "_indexes", "_members", "_protected", "database_oid", "extensions",
+        "objects", "temporary_schema", "version",
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
@@ -80,34 +86,19 @@ class Catalog:
         self.version = version
         self.database_oid = database_oid
         self.temporary_schema: Schema | None = None
-        self._schema_by_name: dict[str, Schema] = {}
-        self._role_by_name: dict[str, Role] = {}
-        self._publication_by_name: dict[str, Publication] = {}
-        by_name: dict[tuple[int, str], Relation] = {}
-        self._by_name: Mapping[tuple[int, str], Relation] = by_name
-        self._type_by_name: dict[tuple[int, str], UserType] = {}
-        self._members: dict[builtins.type, dict[tuple[int, str], list[Any]]] = {}
-        self._row_types: dict[int, Table | View] | None = None
+        self._schema_by_name: Mapping[str, Schema] = {}
+        self._role_by_name: Mapping[str, Role] = {}
+        self._database_by_name: Mapping[str, Database] = {}
+        self._publication_by_name: Mapping[str, Publication] = {}
+        self._by_name: Mapping[tuple[int, str], Relation] = {}
+        self._type_by_name: Mapping[tuple[int, str], UserType] = {}
+        self._members: dict[builtins.type, Mapping[tuple[int, str], list[Any]]] = {}
+        self._row_types: Mapping[int, Table | View] = {}
         self._derived: dict[Callable[[Catalog], Any], Any] = {}
+        self._indexes: dict[KeysOf, KeyIndex] = {}  # shared with the catalogs that `replace` makes
         self._protected: tuple[object, Catalog | None] = (None, None)
-        self.extensions: dict[str, Extension] = {}
-        for item in objects.values():
-            if isinstance(item, Schema):
-                self._schema_by_name[item.name] = item
-                if item.oid >= FIRST_TEMPORARY_OID:
-                    self.temporary_schema = self._schema_by_name["pg_temp"] = item
-            elif isinstance(item, Role):
-                self._role_by_name[item.name] = item
-            elif isinstance(item, Publication):
-                self._publication_by_name[item.name] = item
-            elif isinstance(item, UserType):
-                self._type_by_name[item.schema, item.name] = item
-            elif isinstance(item, Extension):
-                self.extensions[item.name] = item
-            elif isinstance(item, SchemaMember):
-                self._members.setdefault(type(item), {}).setdefault((item.schema, item.name), []).append(item)
-            elif not isinstance(item, Database):
-                by_name[item.schema, item.name] = item
+        self.extensions: Mapping[str, Extension] = {}
+        self._update_lookups((), objects.values())
 
     def replace(self, changed: dict[int, CatalogObject | None], version: int) -> Catalog:
         """Return a new catalog at `version`, with the `changed` objects (by OID) added, replaced or, if None, removed.
@@ -117,33 +108,37 @@ class Catalog:
         before = self.objects
         if any(isinstance(item, Extension) for oid, new in changed.items() for item in (before.get(oid), new)):
             changed = self._with_extension_types(changed)
-        objects = dict(before)
-        for oid, item in changed.items():
-            if item is None:
-                objects.pop(oid, None)
-            else:
-                objects[oid] = item
-        former = {oid: before.get(oid) for oid in changed}
-        if not all(isinstance(item, _OFTEN_CHANGED) for item in (*changed.values(), *former.values())):
-            return Catalog(objects, version, self.database_oid)
-        # Only relation and schema lookups can differ. Copying the lookups is 100 times faster than rebuilding them.
         new = Catalog.__new__(Catalog)
         for name in Catalog.__slots__:
             setattr(new, name, getattr(self, name))
-        new.objects, new.version, new._row_types, new._derived = objects, version, None, {}
-        new._protected = None, None
-        new._by_name = by_name = dict(self._by_name)
-        for old in former.values():
-            if isinstance(old, Relation):
-                by_name.pop((old.schema, old.name), None)
-            elif isinstance(old, Schema):
-                new._set_schema(old, None)
-        for item in changed.values():
-            if isinstance(item, Relation):
-                by_name[item.schema, item.name] = item
-            elif isinstance(item, Schema):
-                new._set_schema(item, item)
+        new.objects, new.version, new._derived, new._protected = updated(before, changed), version, {}, (None, None)
+        new._update_lookups([*filter(None, map(before.get, changed))], [*filter(None, changed.values())])
         return new
+
+    def _update_lookups(self, removed: Collection[CatalogObject], added: Collection[CatalogObject]) -> None:
+        """Replace the lookups that these objects are in. Other catalogs may share the former ones."""
+        changes: dict[str, dict[Any, Any]] = {}
+        members: dict[builtins.type, dict[tuple[int, str], list[Any]]] = {}
+        for items, is_added in ((removed, False), (added, True)):
+            for item in items:
+                entry = item if is_added else None
+                if isinstance(item, SchemaMember):
+                    kind, name = type(item), (item.schema, item.name)
+                    named = members.setdefault(kind, {}).get(name, self.members(kind, *name))
+                    others = [each for each in named if each.oid != item.oid]
+                    members[kind][name] = sorted([*others, item], key=_oid_of) if is_added else others
+                    continue
+                for lookup, key in _lookup_keys(item):
+                    changes.setdefault(lookup, {})[key] = entry
+        for lookup, entries in changes.items():
+            setattr(self, lookup, updated(getattr(self, lookup), entries))
+        schema = self._schema_by_name.get("pg_temp")
+        self.temporary_schema = schema if schema is not None and is_temporary(schema.oid) else None
+        for kind, lists in members.items():
+            by_name = updated(self._members.get(kind, {}), {name: each or None for name, each in lists.items()})
+            self._members = {**self._members, kind: by_name}
+            if not any(lists.values()) and not by_name:
+                del self._members[kind]
 
     def with_protection_of(
         self,
@@ -199,8 +194,8 @@ class Catalog:
     def other_than_relations(self) -> object:
         """Return a value that is equal for two catalogs of a database if they differ at most in their relations."""
         return (
-            self.database_oid, self.database, self._schema_by_name, self._role_by_name, self._publication_by_name,
-            self._type_by_name, self._members, self.extensions,
+            self.database_oid, self._database_by_name, self._schema_by_name, self._role_by_name,
+            self._publication_by_name, self._type_by_name, self._members, self.extensions,
         )  # fmt: skip
 
     def holder_of(self, oid: int) -> Extension | None:
@@ -208,17 +203,6 @@ class Catalog:
         if not isinstance(self.objects.get(oid), ExtensionType):
             return None
         return next((item for item in self.extensions.values() if any(made.oid == oid for made in item.types)), None)
-
-    def _set_schema(self, names: Schema, item: Schema | None) -> None:
-        """Make the names of schema `names` resolve to `item`, or to nothing if `item` is None."""
-        by_name = self._schema_by_name = dict(self._schema_by_name)
-        for name in (names.name, "pg_temp") if is_temporary(names.oid) else (names.name,):
-            if item is None:
-                by_name.pop(name, None)
-            else:
-                by_name[name] = item
-        if is_temporary(names.oid):
-            self.temporary_schema = item
 
     def schema(self, name: str) -> Schema | None:
         """Look up a user schema by name. pg_catalog, information_schema and sys are in
@@ -241,6 +225,53 @@ class Catalog:
         """Return the objects of a class and its subclasses, in the order of `objects`."""
         return [item for item in self.objects.values() if isinstance(item, kind)]
 
+    def candidates(self, keys_of: KeysOf, keys: Iterable[Hashable]) -> list[CatalogObject]:
+        """Return, in OID order, the objects to which `keys_of` gives one of these keys, and possibly some others.
+
+        The first call with a function reads all objects. Later ones, in any version, read only the changed objects.
+        """
+        index = self._index(keys_of)
+        oids = set[int]().union(*[index.get(key, ()) for key in keys])
+        return [*filter(None, map(self.objects.get, sorted(oids)))]
+
+    def _index(self, keys_of: KeysOf) -> Mapping[Hashable, set[int]]:
+        index = self._indexes.get(keys_of)
+        if index is None or index.is_bloated(self.objects):
+            index = self._indexes[keys_of] = KeyIndex(keys_of)
+        index.cover(self.objects)
+        return index.oids
+
+    def mentioning(self, *oids: int) -> list[CatalogObject]:
+        """Return, in OID order, the objects whose records contain one of these OIDs, and possibly some others.
+
+        The OID may be in any field or stored definition, so a new kind of dependency needs no code here. That of a type
+        or relation also stands for its row type and array type.
+        """
+        wanted = set(oids)
+        for item in map(self.objects.get, oids):
+            if isinstance(item, Table | View) and item.type:
+                wanted |= {item.type, item.array_type or item.type}
+            elif isinstance(item, UserType):
+                wanted.add(type_oids.array_of(item.oid))
+        if min(wanted, default=_MENTIONED_MIN) < _MENTIONED_MIN:
+            return sorted(self.objects.values(), key=_oid_of)
+        return self.candidates(_mentions, wanted)
+
+    def naming(self, words: Collection[str]) -> list[CatalogObject]:
+        """Return, in OID order, the objects with one of these words in `unresolved_texts`, and possibly others."""
+        texts = list(self._index(unresolved_texts)) if words else ()
+        return self.candidates(unresolved_texts, [text for word in words for text in texts if word in str(text)])
+
+    def owned_sequences(self, table: int) -> list[SequenceRecord]:
+        """Return the sequences that belong to the columns of the relation with this OID, in OID order."""
+        found = self.candidates(_owning_table, [table])
+        return [item for item in found if isinstance(item, SequenceRecord) and item.owned_by_table == table]
+
+    def table_stored_at(self, storage: int) -> Table | None:
+        """Return the table that has this storage id, or None."""
+        found = self.candidates(_storage, [storage])
+        return next((item for item in found if isinstance(item, Table) and item.storage == storage), None)
+
     def members(self, kind: builtins.type[Member], schema_oid: int, name: str) -> Sequence[Member]:
         """Return the objects of one kind with this name in the schema. Only routines can be more than one."""
         by_name = self._members.get(kind)
@@ -249,7 +280,7 @@ class Catalog:
     def all_members(self, kind: builtins.type[Member]) -> list[Member]:
         """Return the objects of one kind in all schemas, ordered by OID."""
         found = [item for items in self._members.get(kind, {}).values() for item in items]
-        return sorted(found, key=lambda item: item.oid)
+        return sorted(found, key=_oid_of)
 
     def attachments_of(self, table: int) -> list[TableAttachment]:
         """Return the schema members that are defined on the table with this OID."""
@@ -265,13 +296,13 @@ class Catalog:
         key = schema_oid, name
         found = [self._by_name.get(key), self._type_by_name.get(key)]
         found += [item for by_name in self._members.values() for item in by_name.get(key, ())]
-        return sorted(filter(None, found), key=lambda item: item.oid)
+        return sorted(filter(None, found), key=_oid_of)
 
     def named(self, name: str) -> list[Relation | UserType]:
         """Return the relations and types with this name in all schemas, ordered by OID."""
         keys = {(schema.oid, name) for schema in self._schema_by_name.values()}
         found = [item for key in keys for item in (self._by_name.get(key), self._type_by_name.get(key)) if item]
-        return sorted(found, key=lambda item: item.oid)
+        return sorted(found, key=_oid_of)
 
     def type(self, schema_oid: int, name: str) -> UserType | None:
         """Return the user-defined type with this name in the schema, or None.
@@ -292,12 +323,6 @@ class Catalog:
 
     def relation_of_type(self, oid: int) -> Table | View | None:
         """Return the relation whose row type, or array of the row type, is `oid`; None if there is none."""
-        if self._row_types is None:
-            found: dict[int, Table | View] = {}
-            for item in self._by_name.values():
-                if isinstance(item, Table | View) and item.type:
-                    found[item.type] = found[item.array_type or item.type] = item
-            self._row_types = found
         return self._row_types.get(oid)
 
     def derived(self, compute: Callable[[Catalog], Derived]) -> Derived:
@@ -346,11 +371,48 @@ class Catalog:
     @property
     def databases(self) -> Iterable[Database]:
         """Return all databases of the cluster, ordered by OID."""
-        return sorted(self.all_of(Database), key=lambda database: database.oid)
+        return sorted(self._database_by_name.values(), key=_oid_of)
 
     def database_named(self, name: str) -> Database | None:
         """Return the database with this name, or None."""
-        return next((database for database in self.databases if database.name == name), None)
+        return self._database_by_name.get(name)
+
+
+def _lookup_keys(item: CatalogObject) -> list[tuple[str, Hashable]]:
+    """Return (attribute of `Catalog`, key) for each lookup that finds an object other than a schema member."""
+    match item:
+        case Table() | View() if item.type:
+            types = item.type, item.array_type or item.type
+            return [("_by_name", (item.schema, item.name)), ("_row_types", types[0]), ("_row_types", types[1])]
+        case Table() | View() | Index() | SequenceRecord():
+            return [("_by_name", (item.schema, item.name))]
+        case Schema():
+            return [("_schema_by_name", name) for name in (item.name, *["pg_temp"] * is_temporary(item.oid))]
+        case Role():
+            return [("_role_by_name", item.name)]
+        case Database():
+            return [("_database_by_name", item.name)]
+        case Publication():
+            return [("_publication_by_name", item.name)]
+        case Extension():
+            return [("extensions", item.name)]
+    return [("_type_by_name", (item.schema, item.name))] if isinstance(item, UserType) else []
+
+
+def _oid_of(item: CatalogObject) -> int:
+    return item.oid
+
+
+def _mentions(item: CatalogObject) -> set[int]:
+    return set(map(int, _MENTION.findall(msgspec.json.encode(item))))
+
+
+def _owning_table(item: CatalogObject) -> list[int]:
+    return [item.owned_by_table] if isinstance(item, SequenceRecord) else []
+
+
+def _storage(item: CatalogObject) -> list[int]:
+    return [item.storage] if isinstance(item, Table) else []
 
 
 def _protected_view(then: View, now: View, is_historical: bool) -> View:

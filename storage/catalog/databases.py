@@ -72,6 +72,10 @@ class Catalogs:
         for catalog in self.by_database.values():
             yield from catalog.all_of(Table)
 
+    def table_stored_at(self, storage: int) -> Table | None:
+        """Return the table of any database that has this storage id, or None."""
+        return next(filter(None, [each.table_stored_at(storage) for each in self.by_database.values()]), None)
+
     def replace(self, changed: Changes, version: int) -> Catalogs:
         """Return new catalogs with the `changed` objects added, replaced or (if None) removed.
 

@@ -10,11 +10,12 @@ the whole catalog. No caller has to know what it depends on, so a new feature ca
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any, TypeVar
 
 from storage import optimizations
 from storage.catalog.catalog import Catalog
+from storage.catalog.maps import KeysOf
 from storage.catalog.objects import Table, View
 
 Key = TypeVar("Key")
@@ -78,6 +79,10 @@ class RecordingCatalog(Catalog):
     def derived(self, compute: Callable[[Catalog], Value]) -> Value:
         self.dependencies.is_everything = True
         return self._catalog.derived(compute)
+
+    def _index(self, keys_of: KeysOf) -> Mapping[Hashable, set[int]]:
+        self.dependencies.is_everything = True
+        return self._catalog._index(keys_of)
 
     def __enter__(self) -> RecordingCatalog:
         return self

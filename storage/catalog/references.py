@@ -20,6 +20,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from storage.catalog.objects import (
+    FIRST_USER_OID,
     AnyView,
     CatalogObject,
     Domain,
@@ -186,6 +187,20 @@ def definitions_of(item: CatalogObject) -> Iterator[Definition]:
     elif isinstance(item, Publication):
         found += [("publication entry", each.oid, each.filter, each.table) for each in item.tables]
     return (Definition(part, number, stored, table) for part, number, stored, table in found if stored is not None)
+
+
+def unresolved_texts(item: CatalogObject) -> list[str]:
+    """Return the object's definitions that have no references, and yet may use other objects.
+
+    A default has no row, so one for a built-in type can use an object only by its qualified name.
+    """
+    columns = item.columns if isinstance(item, Table | View) else ()
+    return [
+        each.stored
+        for each in definitions_of(item)
+        if SEPARATOR not in each.stored
+        and (each.part != "default" or "." in each.stored or columns[each.number - 1].type >= FIRST_USER_OID)
+    ]
 
 
 def with_definitions(item: CatalogObject, changed: dict[Definition, str]) -> CatalogObject:

@@ -145,7 +145,7 @@ class CatalogHistory:
     def has_prefix(self, prefix: bytes) -> bool:
         """Check whether the newest catalogs have a table or index with this key prefix."""
         storage, index_id = struct.unpack(">IH", prefix)
-        table = next((table for table in self.newest.tables() if table.storage == storage), None)
+        table = self.newest.table_stored_at(storage)
         if table is None or index_id == 0:
             return table is not None
         indexes = [self.newest.find(oid) for oid in table.indexes]
@@ -195,11 +195,10 @@ class CatalogHistory:
             self._set_catalogs(catalogs.replace(self._changed_objects, version))
             self._changed_objects = {}
         # No record names a table or index that one transaction has both filled and dropped, truncated or rewritten.
-        filled = {place: ts for place, ts in self._filled.items() if place >= keys.prefix(FIRST_USER_STORAGE_ID, 0)}
-        owned = owned_prefixes(self.newest) if filled else set()
-        for place in filled.keys() - owned:
-            dropped = place if place[:4] + bytes(2) in owned else place[:4]
-            records.append(dropped_record(dropped, max(filled[place], self.newest.version)))
+        for place, commit_ts in self._filled.items():
+            if place >= keys.prefix(FIRST_USER_STORAGE_ID, 0) and not self.has_prefix(place):
+                dropped = place if self.has_prefix(place[:4] + bytes(2)) else place[:4]
+                records.append(dropped_record(dropped, max(commit_ts, self.newest.version)))
         self._filled, self.has_changes = {}, False
         return records
 

@@ -86,7 +86,7 @@ def bind_condition(
 
 def _actions_call_routines(binding: StatementBinding, parent: Table) -> bool:
     """Check whether foreign key actions can reach a table whose triggers, checks, indexes or defaults call routines."""
-    has_routines = bool(binding.catalog.all_members(Routine))
+    has_routines = binding.catalog.has_members(Routine)
     for table in _reached_by_actions(binding, parent):
         if table.triggers:
             return True

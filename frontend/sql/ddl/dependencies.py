@@ -15,7 +15,7 @@ import re
 from collections.abc import Callable, Iterator
 from collections.abc import Sequence as Items
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 
 import msgspec
 
@@ -60,7 +60,6 @@ from storage.catalog.objects import (
     Relation,
     Routine,
     SchemaMember,
-    Sequence,
     Table,
     TextSearchConfiguration,
     Trigger,
@@ -123,7 +122,6 @@ def users_of(catalog: Catalog, used: int | tuple[int, int], name: str = "") -> l
     Args:
         name: The object's name, if it has no record.
     """
-    by_use, unresolved = catalog.derived(_definitions_by_use)
     if not name:
         name = (
             attributes_of(catalog.objects[used[0]])[used[1] - 1]
@@ -131,27 +129,20 @@ def users_of(catalog: Catalog, used: int | tuple[int, int], name: str = "") -> l
             else catalog.relation_of_type(used) or catalog.objects[used]
         ).name
     word = re.split(r"""["'\\]""", name)[0]
-    found = list(by_use.get(used, ()))
-    for holder, definition in unresolved:
-        if word in definition.stored:
-            references = known_references(catalog, registry, plain_context(catalog), holder, definition)
-            found += [_target(holder, definition)] * (used in _uses(catalog, references))
+    oid = used[0] if isinstance(used, tuple) else used
+    relation = catalog.relation_of_type(oid)
+    found = [
+        _target(holder, definition)
+        for holder in catalog.mentioning(oid if relation is None else relation.oid)
+        for definition in definitions_of(holder)
+        if used in _uses(catalog, references_of(definition.stored))
+    ]
+    for holder in catalog.naming([word]):
+        for definition in definitions_of(holder):
+            if SEPARATOR not in definition.stored and "." in definition.stored and word in definition.stored:
+                references = known_references(catalog, registry, plain_context(catalog), holder, definition)
+                found += [_target(holder, definition)] * (used in _uses(catalog, references))
     return found
-
-
-def _definitions_by_use(
-    catalog: Catalog,
-) -> tuple[dict[int | tuple[int, int], list[DropTarget]], list[tuple[CatalogObject, Definition]]]:
-    """Return (the users of each object and column, the definitions that have no references)."""
-    by_use: dict[int | tuple[int, int], list[DropTarget]] = {}
-    unresolved = []
-    for item in catalog.objects.values():
-        for definition in definitions_of(item):
-            for used in _uses(catalog, references_of(definition.stored)):
-                by_use.setdefault(used, []).append(_target(item, definition))
-            if SEPARATOR not in definition.stored and "." in definition.stored:
-                unresolved.append((item, definition))
-    return by_use, unresolved
 
 
 def _uses(catalog: Catalog, references: Items[Reference]) -> set[int | tuple[int, int]]:
@@ -234,7 +225,7 @@ class Removal:
         objects = self.catalog.objects
         if item.kind == "relation":
             relation = objects[item.oid]
-            yield from self._triggers(lambda _, trigger: trigger.foreign_table == item.oid)
+            yield from self._triggers(item, lambda _, trigger: trigger.foreign_table == item.oid)
             if isinstance(relation, Table | View):
                 yield from self._owned(relation.oid, None)
             if isinstance(relation, Table):
@@ -302,8 +293,8 @@ class Removal:
                 yield DropTarget("function", extension, proc.oid)
 
     def _owned(self, table: int, column: int | None) -> Iterator[DropTarget]:
-        for item in self.catalog.all_of(Sequence):
-            if item.owned_by_table == table and column in (None, item.owned_by_column):
+        for item in self.catalog.owned_sequences(table):
+            if column in (None, item.owned_by_column):
                 yield DropTarget("relation", item.oid)
 
     def _attachments(self, table: Table, column: int | None) -> Iterator[DropTarget]:
@@ -322,9 +313,9 @@ class Removal:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
         if item.kind == "member":
-            yield from self._triggers(lambda _, trigger: trigger.function == item.oid)
+            yield from self._triggers(item, lambda _, trigger: trigger.function == item.oid)
         elif item.kind == "column":
-            yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
+            yield from self._triggers(item, lambda oid, each: oid == item.oid and item.part in each.columns_used)
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
@@ -335,7 +326,7 @@ class Removal:
             yield from [each for each in users if item.oid not in (each.oid, getattr(objects[each.oid], "table", 0))]
         match item.kind:
             case "schema":
-                for other in objects.values():
+                for other in self._mentioning(item):
                     if getattr(other, "schema", 0) == item.oid and not isinstance(other, Index):
                         yield DropTarget.of(other)
             case "member" if isinstance(collation := objects[item.oid], Collation):
@@ -350,7 +341,7 @@ class Removal:
                         yield DropTarget("relation", index)
             case "relation":
                 relation = objects[item.oid]
-                for other in objects.values():
+                for other in self._mentioning(item):
                     if isinstance(other, AnyView) and item.oid in other.depends_on:
                         yield DropTarget("relation", other.oid)
                     elif isinstance(other, Table) and other.oid != item.oid:
@@ -366,12 +357,12 @@ class Removal:
                 if isinstance(relation, Index):
                     yield from self._foreign_keys_on(self.catalog.table(relation.table), relation.oid)
             case "constraint":
-                for other in objects.values():
+                for other in self._mentioning(item):
                     if isinstance(other, AnyView) and item.part in other.grouped_keys:
                         yield DropTarget("relation", other.oid)
             case "column":
                 table = objects[item.oid]
-                for other in objects.values():
+                for other in self._mentioning(item):
                     if isinstance(other, AnyView) and (item.oid, item.part) in other.column_uses:
                         yield DropTarget("relation", other.oid)
                     elif isinstance(other, Table):
@@ -396,19 +387,20 @@ class Removal:
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
 
-    @cached_property
-    def _all_triggers(self) -> list[tuple[Table | View, Trigger]]:
-        return list(all_triggers(self.catalog.objects.values()))
+    def _mentioning(self, item: DropTarget) -> list[CatalogObject]:
+        """Return the objects that can depend on `item`."""
+        return self.catalog.mentioning(item.part if item.kind == "constraint" else item.oid)
 
-    def _triggers(self, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
-        """Return the triggers for which `is_wanted(relation OID, trigger)` is true."""
-        return [DropTarget("trigger", on.oid, each.oid) for on, each in self._all_triggers if is_wanted(on.oid, each)]
+    def _triggers(self, item: DropTarget, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
+        """Return the triggers that can depend on `item`, and for which `is_wanted(relation OID, trigger)` is true."""
+        triggers = all_triggers(self._mentioning(item))
+        return [DropTarget("trigger", on.oid, each.oid) for on, each in triggers if is_wanted(on.oid, each)]
 
     def _routine_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the routines that depend on `item`, and if that is a routine, the objects that call it."""
         catalog = self.catalog
         used = catalog.objects.get(item.oid) if item.kind in ("member", "relation", "type") else None
-        for routine in catalog.all_members(Routine):
+        for routine in [each for each in self._mentioning(item) if isinstance(each, Routine)]:
             if used is None:
                 is_user = (item.kind == "column" and (item.oid, item.part) in routine.column_uses) or (
                     item.kind == "constraint" and item.part in routine.constraint_uses
@@ -458,15 +450,15 @@ class Removal:
 
     def _row_type_users(self, relation: Table | View) -> Iterator[DropTarget]:
         yield from users_of(self.catalog, relation.type) if relation.type else ()
-        for other in self.catalog.all_of(Table):
-            if other.oid != relation.oid:
+        for other in self.catalog.mentioning(relation.oid):
+            if isinstance(other, Table) and other.oid != relation.oid:
                 for column in other.columns:
                     if not column.dropped and column.type in (relation.type, relation.array_type) and relation.type:
                         yield DropTarget("column", other.oid, column.number)
 
     def _collation_users(self, collation: Collation) -> Iterator[DropTarget]:
         """Yield the objects that have a collation."""
-        for other in self.catalog.objects.values():
+        for other in self.catalog.mentioning(collation.oid):
             columns = other.attributes if isinstance(other, CompositeType) else getattr(other, "columns", ())
             numbers = [column.number for column in columns if column.collation == collation.oid and not column.dropped]
             if isinstance(other, AnyView):
@@ -487,7 +479,7 @@ class Removal:
         def is_of_type(column: Column) -> bool:
             return not column.dropped and self.catalog.user_type(column.type) is record
 
-        for other in self.catalog.objects.values():
+        for other in self.catalog.mentioning(record.oid):
             match other:
                 case CompositeType():
                     for attribute in filter(is_of_type, other.attributes):

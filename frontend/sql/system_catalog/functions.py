@@ -52,10 +52,10 @@ from frontend.sql.text_search import objects as text_search
 from frontend.types import oids
 from frontend.types.arrays import flatten
 from frontend.types.registry import is_known_type, type_by_oid
-from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     READ_ALL_STATS_ROLE_OID,
     AnyView,
+    CatalogObject,
     Constraint,
     Database,
     Domain,
@@ -81,17 +81,15 @@ from storage.encoding.records import Record, record_class
 
 @scalar("pg_get_constraintdef(oid)", "pg_get_constraintdef(oid,bool)", context=True)
 def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> str | None:
-    found = context.catalog.derived(_constraints_by_oid).get(oid)
-    return None if found is None else object_ddl.constraint_definition(context, *found, readable=pretty)
+    for item in context.catalog.candidates(_constraints_by_oid, [oid]):
+        if isinstance(item, Table | Domain) and (found := _constraints_by_oid(item).get(oid)) is not None:
+            return object_ddl.constraint_definition(context, item, found, readable=pretty)
+    return None
 
 
-def _constraints_by_oid(catalog: Catalog) -> dict[int, tuple[Table | Domain, Constraint]]:
-    return {
-        constraint.oid: (item, constraint)
-        for item in catalog.objects.values()
-        if isinstance(item, Table | Domain)
-        for constraint in (item.all_constraints if isinstance(item, Table) else item.constraints)
-    }
+def _constraints_by_oid(item: CatalogObject) -> dict[int, Constraint]:
+    own = item.all_constraints if isinstance(item, Table) else item.constraints if isinstance(item, Domain) else ()
+    return {constraint.oid: constraint for constraint in own}
 
 
 @scalar("pg_get_indexdef(oid)", "pg_get_indexdef(oid,int4,bool)", context=True)
@@ -155,14 +153,8 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     if item is None or found is None:
         name = object_names.split_name(table)[-1]
         raise SqlError("42703", f'column "{column}" of relation "{name}" does not exist')
-    sequence = catalog.derived(_sequences_by_column).get((item.oid, found.number))
-    return None if sequence is None else object_ddl.qualified_name(catalog, sequence)
-
-
-def _sequences_by_column(catalog: Catalog) -> dict[tuple[int, int], Sequence]:
-    """Return the first sequence that each (table OID, attribute number) owns."""
-    sequences = catalog.all_of(Sequence)
-    return {(item.owned_by_table, item.owned_by_column): item for item in reversed(sequences)}
+    owned = [each for each in catalog.owned_sequences(item.oid) if each.owned_by_column == found.number]
+    return object_ddl.qualified_name(catalog, owned[0]) if owned else None
 
 
 @scalar("gin_clean_pending_list(regclass)", context=True)

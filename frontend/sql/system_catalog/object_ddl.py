@@ -88,7 +88,7 @@ _VALUE = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*"|\bvalue\b""")
 
 def _with_short_types(context: Context, text: str) -> str:
     names = {}
-    for item in context.catalog.types:
+    for item in context.catalog.types if any(_CAST_TO_QUALIFIED.findall(text)) else ():
         qualified = qualified_name(context.catalog, item)
         if qualified in text:
             names[qualified] = type_text(context, item.oid)

@@ -42,7 +42,7 @@ def _pg_trigger(context: Context, objects: Objects) -> Iterator[Row]:
 @scalar("pg_get_triggerdef(oid)", "pg_get_triggerdef(oid,bool)", context=True)
 def pg_get_triggerdef(context: Context, oid: int, pretty: bool = False) -> str | None:
     catalog = context.catalog
-    found = next((pair for pair in all_triggers(catalog.objects.values()) if pair[1].oid == oid), None)
+    found = next((pair for pair in all_triggers(catalog.mentioning(oid)) if pair[1].oid == oid), None)
     if found is None:
         return None
     relation, trigger = found

@@ -65,7 +65,7 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
     draft = environment.draft
     changed = [name for oid in oids for name in _changed_names(draft.catalog, before.objects.get(oid), oid)]
     words = _words(changed)
-    for holder in list(draft.catalog.objects.values()) if words else ():
+    for holder in draft.catalog.naming(words) if words else ():
         _keep_meaning(environment, before, holder, words)
     if words:
         _verify_users(environment, before, oids)
@@ -91,7 +91,7 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
 def with_calls_resolved(catalog: Catalog, names: Iterable[str]) -> dict[int, CatalogObject]:
     """Return a catalog's objects, with references added to the definitions that may call routines of these names."""
     words, objects = _words(names), dict(catalog.objects)
-    for item in catalog.objects.values() if words else ():
+    for item in catalog.naming(words) if words else ():
         changed = {
             each: joined(each.stored, known_references(catalog, registry, plain_context(catalog), item, each))
             for each in _without_references(item, words)
@@ -190,9 +190,10 @@ def _changed_names(catalog: Catalog, old: Any, oid: int) -> Iterator[str]:
             yield new.name
     elif isinstance(new, UserType | Extension) and (is_moved or old is None):
         # A call can also be a cast to a type or its array type, or call an extension's function.
-        for each in catalog.all_members(Routine):
-            if each.schema == new.schema and (isinstance(new, Extension) or each.name in (new.name, f"_{new.name}")):
-                yield each.name
+        if isinstance(new, Extension):
+            yield from [each.name for each in catalog.all_members(Routine) if each.schema == new.schema]
+        else:
+            yield from [name for name in (new.name, f"_{new.name}") if catalog.members(Routine, new.schema, name)]
     if old is not None and not isinstance(old, Schema):
         then, now = [{(each.number, each.name) for each in attributes_of(item)} for item in (old, new)]
         if isinstance(old, EnumType):
@@ -228,7 +229,10 @@ def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[i
     }
     related = _with_containers(before, changed)
     words = _words([before.objects[oid].name for oid in related])
-    for item in list(catalog.objects.values()) if related else ():
+    if not related:
+        return
+    users = {item.oid: item for item in (*catalog.mentioning(*related), *catalog.naming(words))}
+    for _, item in sorted(users.items()):
         old, repaired = before.objects.get(item.oid), {}
         earlier = set(definitions_of(old)) if old is not None else set()
         for each in definitions_of(item):
@@ -252,7 +256,7 @@ def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[i
 def _with_containers(catalog: Catalog, oids: set[int]) -> set[int]:
     """Return these relations and types, and the objects that have columns, parameters or results of them."""
     found = set(oids)
-    for item in catalog.objects.values() if oids else ():
+    for item in catalog.mentioning(*oids) if oids else ():
         parts = (item, *attributes_of(item), *(item.parameters if isinstance(item, Routine) else ()))
         types = {getattr(each, "type", 0) for each in parts}
         if any(each >= FIRST_USER_OID and record_of(catalog, each) in oids for each in types):

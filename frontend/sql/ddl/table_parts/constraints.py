@@ -26,6 +26,7 @@ from frontend.sql.ddl.table_parts import indexes, table_rewrite
 from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
 from storage.catalog.objects import (
+    CatalogObject,
     Column,
     Constraint,
     Index,
@@ -91,9 +92,17 @@ def with_validated(table: Table, constraint: Constraint) -> Table:
 
 def choose_name(environment: DdlEnvironment, table: Table, addition: str | None, label: str) -> str:
     """Generate a constraint name. Like PostgreSQL, avoid the names of all table constraints in the schema."""
-    tables = [item for item in environment.draft.catalog.all_of(Table) if item.schema == table.schema]
-    taken = {constraint.name for item in tables for constraint in item.constraints}
-    return names.choose_name(table.name, addition, label, taken.__contains__)
+    catalog = environment.draft.catalog
+
+    def is_taken(name: str) -> bool:
+        key = table.schema, name
+        return any(key in _constraint_names(item) for item in catalog.candidates(_constraint_names, [key]))
+
+    return names.choose_name(table.name, addition, label, is_taken)
+
+
+def _constraint_names(item: CatalogObject) -> list[tuple[int, str]]:
+    return [(item.schema, each.name) for each in item.constraints] if isinstance(item, Table) else []
 
 
 # ── keys ────────────────────────────────────────────────────────────────────────────────────────────────────────────

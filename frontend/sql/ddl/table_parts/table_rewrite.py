@@ -102,14 +102,16 @@ class RowSink:
         self.count += self._writer.insert_many(environment.transaction, [*map(list, rows)], environment.context)
 
 
-def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, bytes]]]:
+def _stored_rows(
+    environment: DdlEnvironment, table: Table, chunk_rows: int = CHUNK_ROWS
+) -> Iterator[list[tuple[bytes, bytes]]]:
     """Yield all rows of the table in chunks of (key, encoded row). Concurrent writes conflict at COMMIT."""
     transaction = environment.transaction
     names.require_unused(environment, table, "rebuild or validate")
     assert not transaction.buffer.write_only, "a write-only statement tried to read its own writes"
     scan = transaction.scan(*_exclude_writes(transaction, table))
     while not scan.done:
-        yield scan.fetch(CHUNK_ROWS)
+        yield scan.fetch(chunk_rows)
 
 
 def _exclude_writes(transaction: Transaction, table: Table) -> tuple[bytes, bytes]:
@@ -146,7 +148,10 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
         _exclude_writes(environment.transaction, table)
         if (yield from environment.derive_index(first)):
             return
-    yield from as_owner(environment, table, _build_index(environment, table, index))
+    # Compiling a writer is a quarter of the time of loading a schema. An expression may fail even without rows.
+    has_expressions = index.predicate is not None or any(part.expression is not None for part in index.key)
+    if has_expressions or any(_stored_rows(environment, table, 1)):
+        yield from as_owner(environment, table, _build_index(environment, table, index))
 
 
 def _may_derive(environment: DdlEnvironment, table: Table, index: Index) -> bool:

@@ -260,7 +260,7 @@ def _set_owner(environment: DdlEnvironment, oid: int, action: Action) -> None:
     names.require_settable(environment, owner)
     if not environment.context.principal.is_superuser:
         Principal(environment.context.authority, owner).require_schema(names.schema_of(environment, relation), "C")
-    owned = [item for item in draft.catalog.all_of(Sequence) if item.owned_by_table == oid]
+    owned = draft.catalog.owned_sequences(oid)
     changed: list[CatalogObject] = [owned_by(item, owner) for item in (relation, *owned)]
     if isinstance(relation, Table):
         changed.extend(owned_by(index, owner) for index in draft.catalog.indexes_of(relation))

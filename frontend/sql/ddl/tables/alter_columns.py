@@ -425,14 +425,15 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                     "cannot alter type of a column used by a generated column",
                     detail=f'Column "{column.name}" is used by generated column "{other.name}".',
                 )
-    for view in draft.catalog.objects.values():
+    users = draft.catalog.mentioning(oid)
+    for view in users:
         if isinstance(view, AnyView) and (oid, column.number) in view.column_uses:
             raise refusal("by a view or rule", f"rule _RETURN on {view.kind_name} {view.name}")
-    for routine in draft.catalog.all_members(Routine):
-        if (oid, column.number) in routine.column_uses:
+    for routine in users:
+        if isinstance(routine, Routine) and (oid, column.number) in routine.column_uses:
             raise refusal("by a function or procedure", describe_relation(environment, routine))
-    for reader in draft.catalog.all_of(Table):
-        for policy in reader.policies:
+    for reader in users:
+        for policy in reader.policies if isinstance(reader, Table) else ():
             if (oid, column.number) in policy.column_uses:
                 raise refusal("in a policy definition", f"policy {policy.name} on table {reader.name}")
     for trigger in table.triggers:

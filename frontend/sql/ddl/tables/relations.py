@@ -89,8 +89,7 @@ class _Relations(RecordKind[Relation]):
         moving: list[Relation] = [found]  # A table's indexes and owned sequences move with it.
         if isinstance(found, Table):
             moving.extend(environment.draft.catalog.indexes_of(found))
-        objects = environment.draft.catalog.objects.values()
-        moving += [item for item in objects if isinstance(item, Sequence) and item.owned_by_table == found.oid]
+        moving += environment.draft.catalog.owned_sequences(found.oid)
         for item in moving:
             if environment.draft.catalog.relation(schema.oid, item.name) is not None:
                 raise SqlError("42P07", f'relation "{item.name}" already exists in schema "{schema.name}"')

@@ -124,7 +124,7 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
             f'cannot change table "{table.name}" to unlogged because it is part of a publication',
             detail="Unlogged relations cannot be replicated.",
         )
-    owned = [item for item in catalog.all_of(Sequence) if item.owned_by_table == oid]
+    owned = catalog.owned_sequences(oid)
     sequences = [msgspec.structs.replace(item, unlogged=unlogged) for item in owned]
     environment.draft.put(msgspec.structs.replace(table, unlogged=unlogged), *sequences)
 

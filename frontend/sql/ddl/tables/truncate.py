@@ -57,7 +57,7 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
         names.require_no_pending(environment, table, "TRUNCATE")
     owned: list[Sequence] = []
     if node.restart_identity:
-        owned = [item for item in catalog.all_of(Sequence) if item.owned_by_table in chosen]
+        owned = [item for oid in chosen for item in catalog.owned_sequences(oid)]
         for sequence in owned:
             principal.require_owner(sequence)
     queue = EventQueue()

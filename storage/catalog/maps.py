@@ -1,0 +1,142 @@
+"""Maps and indexes that let a catalog version be derived from another at a cost that does not depend on its size.
+
+    version 1   dict ◀──────────────┬──────────────┐
+    version 2            MapOverlay: 3 changes     │       a lookup tries the changes, and then the shared dict
+    version 3                              MapOverlay: 5 changes
+
+A statement can be preempted anywhere in this module, while other sessions use the same objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, ItemsView, Iterable, Iterator, Mapping, ValuesView
+from itertools import compress
+from operator import is_not
+from typing import Any, TypeVar
+
+from storage.catalog.objects import CatalogObject
+
+Key = TypeVar("Key")
+Value = TypeVar("Value")
+KeysOf = Callable[[CatalogObject], Iterable[Hashable]]
+"""A function of one record that returns the keys under which `Catalog.candidates` finds it."""
+
+COPIED_MAX = 1000
+"""The size up to which a map is copied for each version. Lookups in a plain dict are faster."""
+
+CHANGES_MAX = 500
+"""The number of changes beyond which an overlay becomes a plain dict again."""
+
+
+class MapOverlay(Mapping[Key, Value]):
+    """An immutable map: a shared dict with some changes, in which None removes a key. Iteration makes one copy."""
+
+    __slots__ = ("_whole", "base", "changes")
+
+    def __init__(self, base: Mapping[Key, Value], changes: dict[Key, Value | None]) -> None:
+        self.base, self.changes = base, changes
+        self._whole: dict[Key, Value] | None = None
+
+    def whole(self) -> dict[Key, Value]:
+        """Return the map as a dict, which the caller must not modify."""
+        if self._whole is None:
+            self._whole = _copied(self.base, self.changes)
+        return self._whole
+
+    def get(self, key: Key, default: Any = None) -> Any:
+        found = self.changes[key] if key in self.changes else self.base.get(key)
+        return default if found is None else found
+
+    def __getitem__(self, key: Key) -> Value:
+        found = self.changes[key] if key in self.changes else self.base[key]
+        if found is None:
+            raise KeyError(key)
+        return found
+
+    def __contains__(self, key: Any) -> bool:
+        return self.get(key) is not None
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self.whole())
+
+    def __len__(self) -> int:
+        return len(self.whole())
+
+    def values(self) -> ValuesView[Value]:
+        return self.whole().values()
+
+    def items(self) -> ItemsView[Key, Value]:
+        return self.whole().items()
+
+
+def updated(before: Mapping[Key, Value], changes: Mapping[Key, Value | None]) -> Mapping[Key, Value]:
+    """Return a map with these keys set or, for None, removed. `before` is unchanged."""
+    if not changes:
+        return before
+    base, earlier = _parts(before)
+    merged = {**earlier, **changes}
+    if len(base) <= COPIED_MAX or len(merged) > CHANGES_MAX:
+        return _copied(base, merged)
+    return MapOverlay(base, merged)
+
+
+def differing(mine: Mapping[Key, Value], other: Mapping[Key, Value]) -> list[Key]:
+    """Return the keys of `mine` that `other` lacks or maps to another object."""
+    (base, changes), (other_base, other_changes) = _parts(mine), _parts(other)
+    keys = {*_not_identical(changes, other_changes), *(changes.keys() ^ other_changes.keys())}
+    if base is not other_base:
+        keys.update(_not_identical(base, other_base))
+    return [key for key in keys if (value := mine.get(key)) is not None and value is not other.get(key)]
+
+
+def _parts(whole: Mapping[Key, Value]) -> tuple[Mapping[Key, Value], Mapping[Key, Value | None]]:
+    return (whole.base, whole.changes) if isinstance(whole, MapOverlay) else (whole, {})
+
+
+def _not_identical(mine: Mapping[Key, object], other: Mapping[Key, object]) -> Iterator[Key]:
+    return compress(mine, map(is_not, mine.values(), map(other.get, mine)))
+
+
+def _copied(base: Mapping[Key, Value], changes: Mapping[Key, Value | None]) -> dict[Key, Value]:
+    found = dict(base)
+    for key, value in changes.items():
+        if value is None:
+            found.pop(key, None)
+        else:
+            found[key] = value
+    return found
+
+
+class KeyIndex:
+    """The OIDs of the records that have each key in some version of a catalog. All versions share one index.
+
+    Entries are only ever added, so sessions can add theirs in any order, and stop at any point.
+
+    Attributes:
+        oids: The OIDs by key. They are complete for each map of objects that was passed to `cover`.
+    """
+
+    __slots__ = ("_added_count", "_covered", "_indexed", "_keys_of", "oids")
+
+    def __init__(self, keys_of: KeysOf) -> None:
+        self.oids: dict[Hashable, set[int]] = {}
+        self._keys_of = keys_of
+        self._covered: Mapping[int, CatalogObject] = {}
+        self._indexed: dict[int, CatalogObject] = {}  # lets a preempted `cover` continue where it has stopped
+        self._added_count = 0
+
+    def is_bloated(self, objects: Mapping[int, CatalogObject]) -> bool:
+        """Check whether the index has grown so far beyond one version that it should be built again."""
+        return self._added_count > 8 * (len(_parts(objects)[0]) + COPIED_MAX)
+
+    def cover(self, objects: Mapping[int, CatalogObject]) -> None:
+        """Add the records of one version."""
+        if objects is self._covered:
+            return
+        for oid in differing(objects, self._covered):
+            if (item := objects[oid]) is not self._indexed.get(oid):
+                for key in self._keys_of(item):
+                    self.oids.setdefault(key, set()).add(oid)
+                self._indexed[oid] = item
+                self._added_count += 1
+        self._covered = objects
