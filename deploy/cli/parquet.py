@@ -39,7 +39,8 @@ SET TimeZone = 'UTC'; SET DateStyle = 'ISO'; SET IntervalStyle = 'iso_8601'; SET
 SET extra_float_digits = 1
 """
 _RELATIONS = """
-SELECT nspname, relname FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE
+SELECT nspname, relname, relkind = 'r' AND relhassubclass
+FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE
 """
 _ALL_TABLES = """
 (relkind IN ('r', 'p') OR (relkind = 'm' AND relispopulated)) AND NOT relispartition AND relpersistence <> 't'
@@ -77,13 +78,13 @@ def export_tables(client: Client, names: Sequence[str], target: Target) -> Itera
     client.run(_BEGIN)
     conditions = [f"c.oid = {literal(name)}::pg_catalog.regclass" for name in names] or [_ALL_TABLES]
     found = dict.fromkeys(tuple(row) for each in conditions for row in client.execute_simple(_RELATIONS + each).rows)
-    tables = [Exported(*pair) for pair in found]
+    tables = [Exported(schema, name) for schema, name, _ in found]
     [[snapshot]] = client.run("SHOW boreal.snapshot")
     with tempfile.TemporaryDirectory(prefix="boreal-export-") as directory:
         settings = {"temp_directory": directory, "memory_limit": "1GB", "autoinstall_known_extensions": False}
         with duckdb.connect(config=settings) as database:  # type: ignore[arg-type]
-            for table in tables:
-                _Writer(database, Path(directory), target, table).copy(client)
+            for table, (_, _, has_children) in zip(tables, found, strict=True):
+                _Writer(database, Path(directory), target, table).copy(client, is_only=has_children)
                 yield table
         manifest = Path(directory, MANIFEST_NAME)
         manifest.write_bytes(msgspec.json.format(msgspec.json.encode({"snapshot": int(snapshot), "tables": tables})))
@@ -135,9 +136,9 @@ class _Writer:
         self._size_bytes = 0
         self._items: list[str] = []
 
-    def copy(self, client: Client) -> None:
-        """Export the table."""
-        relation = f"{_quoted(self._table.schema)}.{_quoted(self._table.name)}"
+    def copy(self, client: Client, *, is_only: bool) -> None:
+        """Export the table. `is_only` leaves out its inheritance children, which are exported like other tables."""
+        relation = f"{'ONLY ' * is_only}{_quoted(self._table.schema)}.{_quoted(self._table.name)}"
         sent = ["0"]  # so that no line is empty
         for column in client.execute_simple(f"SELECT * FROM {relation} LIMIT 0").columns or ():
             expression, conversion = _conversion(client, relation, column)

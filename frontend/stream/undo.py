@@ -241,6 +241,7 @@ class _TableUndo:
         plain = stream_context(catalog)
         self._table, self._event = table, event
         self._name = f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
+        self._own_rows = f"ONLY {self._name}" if table.children else self._name
         self._columns = columns = [column for column in table.columns if not column.dropped]
         self._names = [quote_identifier(column.name) for column in columns]
         self._decode = table_decoder(table.columns)
@@ -363,10 +364,10 @@ class _TableUndo:
                 inserted.append(before)
         if self._key:
             for row in deleted:
-                yield _checked(f"DELETE FROM {self._name} AS t WHERE {self._where(row)}", 1, self._describe(row))
+                yield _checked(f"DELETE FROM {self._own_rows} AS t WHERE {self._where(row)}", 1, self._describe(row))
         elif self._changes:
             if self._had_equal_rows:  # no key or row lock would stop a concurrent undo of the same transaction
-                yield f"LOCK TABLE {self._name} IN SHARE ROW EXCLUSIVE MODE;"
+                yield f"LOCK TABLE {self._own_rows} IN SHARE ROW EXCLUSIVE MODE;"
             yield (yield from self._check_copies())
             if deleted:
                 yield (yield from self._delete_equal(deleted))
@@ -382,13 +383,13 @@ class _TableUndo:
     def _update(self, before: Texts, after: Texts, places: list[int]) -> str:
         values = [(place, "DEFAULT" if self._columns[place].generated else _literal(before[place])) for place in places]
         assignments = ", ".join([f"{self._names[place]} = {value}" for place, value in values])
-        statement = f"UPDATE {self._name} AS t SET {assignments} WHERE {self._where(after)}"
+        statement = f"UPDATE {self._own_rows} AS t SET {assignments} WHERE {self._where(after)}"
         return _checked(statement, 1, self._describe(after))
 
     def _check_copies(self) -> Work[str]:
         """Return a statement that fails unless the table has each changed row as often as the transaction left it."""
         wanted = yield from _values(self._copies)
-        found = f"SELECT sys.row_text(ROW(t.*)) AS content FROM {self._name} AS t"
+        found = f"SELECT sys.row_text(ROW(t.*)) AS content FROM {self._own_rows} AS t"
         equal = (
             f"SELECT FROM {wanted} LEFT JOIN ({found}) AS t USING (content) "
             "GROUP BY wanted.content, copies HAVING pg_catalog.count(t.content) = copies"
@@ -401,11 +402,11 @@ class _TableUndo:
         wanted = yield from _values(Counter(rows))
         numbered = (
             "SELECT t.ctid AS place, copies, pg_catalog.row_number() OVER (PARTITION BY content) AS number "
-            f"FROM (SELECT ctid, sys.row_text(ROW(t.*)) AS content FROM {self._name} AS t) AS t "
+            f"FROM (SELECT ctid, sys.row_text(ROW(t.*)) AS content FROM {self._own_rows} AS t) AS t "
             f"JOIN {wanted} USING (content)"
         )
         chosen = f"SELECT place FROM ({numbered}) AS numbered WHERE number <= copies"
-        return _checked(f"DELETE FROM {self._name} WHERE ctid IN ({chosen})", len(rows), self._name)
+        return _checked(f"DELETE FROM {self._own_rows} WHERE ctid IN ({chosen})", len(rows), self._name)
 
     def _insert(self, rows: list[Texts]) -> str:
         places = [place for place, column in enumerate(self._columns) if not column.generated]

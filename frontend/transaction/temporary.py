@@ -239,18 +239,21 @@ def _needed_by(item: CatalogObject) -> Iterable[int | None]:
         case View():
             return item.depends_on
         case Table():
-            return (item.parent,)
+            return (item.parent, *item.inherits)
     return ()
 
 
 def _unreferenced(item: CatalogObject, gone: set[int]) -> CatalogObject:
-    """Return `item` without the dropped tables in `gone` as partitions, or as ends of foreign keys."""
+    """Return `item` without the dropped tables in `gone` as partitions or children, or as ends of foreign keys."""
     if not isinstance(item, Table):
         return item
     constraints = tuple([one for one in item.constraints if one.foreign_table not in gone])
     referenced_by = tuple([oid for oid in item.referenced_by if oid not in gone])
     partitions = tuple([one for one in item.partitions if one.table not in gone])
-    changed = msgspec.structs.replace(item, constraints=constraints, referenced_by=referenced_by, partitions=partitions)
+    children = tuple([oid for oid in item.children if oid not in gone])
+    changed = msgspec.structs.replace(
+        item, constraints=constraints, referenced_by=referenced_by, partitions=partitions, children=children
+    )
     return item if changed == item else changed
 
 

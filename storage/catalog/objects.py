@@ -139,6 +139,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
         fields: The attributes of the column's composite type, also for an array of or a domain over such a type. ALTER
             TYPE keeps them current.
         locale: What `collation` means for a table's row keys. None if they hold the value's own bytes.
+        is_local: False if an inheritance child has the column only because a parent has it.
     """
 
     number: int
@@ -161,6 +162,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     options: dict[str, str] = {}
     fields: tuple[Field, ...] = ()
     locale: Locale | None = None
+    is_local: bool = True
 
 
 IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin"]
@@ -306,6 +308,7 @@ class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     no_inherit: bool = False
     parent: int = 0  # in a partition, OID of the partitioned table's constraint that this one is a copy of
     comment: str | None = None
+    is_local: bool = True  # False if an inheritance child has the check only because a parent has it
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -428,6 +431,8 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
         partition_key: Set for a partitioned table. Its own storage and indexes stay empty.
         partitions: In the order of their bounds, with the default partition last.
         parent: OID of the table that this one is a partition of, or 0. Columns correspond by name.
+        inherits, children: OIDs of the inheritance parents in the order of INHERITS, and of the direct children in
+            ascending order. Columns and checks correspond by name. Partitioned tables and partitions have neither.
     """
 
     schema: int
@@ -455,6 +460,8 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
     partition_key: PartitionKey | None = None
     partitions: tuple[Partition, ...] = ()
     parent: int = 0
+    inherits: tuple[int, ...] = ()
+    children: tuple[int, ...] = ()
 
     @property
     def all_constraints(self) -> list[Constraint]:

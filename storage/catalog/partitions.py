@@ -1,18 +1,24 @@
-"""Navigation in a tree of partitions, and the correspondence between the columns of its tables.
+"""Navigation among partitions and inheritance children, and the correspondence between the columns of these tables.
 
 A partitioned table has no rows. They are in the *leaves* of its tree, which are ordinary tables. All tables of a tree
 have the same column names, but a table that was attached may number its columns differently.
+
+An inheritance parent has rows of its own, and so is one of its own leaves for a statement that includes its children.
+A child can have more columns, and several parents. Indexes, foreign keys and triggers cover a partitioned table's
+`subtree`, but never an inheritance child. Queries and changes of columns cover both kinds (`with_descendants`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Constraint, Partition, Table
+from storage.catalog.objects import Column, Constraint, Partition, Table
+
+Part = TypeVar("Part", Column, Constraint)
 
 
 def ancestors(catalog: Catalog, table: Table) -> list[Table]:
@@ -32,6 +38,79 @@ def partitions_of(catalog: Catalog, table: Table) -> list[Table]:
 def subtree(catalog: Catalog, table: Table) -> list[Table]:
     """Return the table and its partitions at all levels, each table before its partitions."""
     return [table, *[each for child in partitions_of(catalog, table) for each in subtree(catalog, child)]]
+
+
+def with_descendants(catalog: Catalog, table: Table) -> list[Table]:
+    """Return the table and its partitions or inheritance children at all levels, each once, in the order of a scan."""
+    if not table.children:
+        return subtree(catalog, table)
+    found, seen = [table], {table.oid}
+    for each in found:
+        found += [catalog.table(oid) for oid in each.children if oid not in seen]
+        seen.update(each.children)
+    return found
+
+
+def parents_of(catalog: Catalog, table: Table) -> list[Table]:
+    """Return the table's inheritance parents, or the table that it is a partition of."""
+    return [catalog.table(oid) for oid in ((table.parent,) if table.parent else table.inherits)]
+
+
+def descends_from(catalog: Catalog, table: Table, oid: int) -> bool:
+    """Check whether the table is a partition or inheritance child, at any level, of the table with this OID."""
+    level = {table.oid: table}
+    while level := {parent.oid: parent for each in level.values() for parent in parents_of(catalog, each)}:
+        if oid in level:
+            return True
+    return False
+
+
+def inheritable_check(table: Table, name: str) -> Constraint | None:
+    """Return the table's check constraint of this name, or None if it has none or that is NO INHERIT."""
+    checks = [each for each in table.constraints if each.kind == "c" and not each.no_inherit]
+    return next((each for each in checks if each.name == name), None)
+
+
+def inherited_from(catalog: Catalog, table: Table, part: Column | Constraint) -> list[Table]:
+    """Return the direct parents from which the table has one of its columns or constraints."""
+    parents = parents_of(catalog, table)
+    if isinstance(part, Column):
+        return [up for up in parents if any(each.name == part.name and not each.dropped for each in up.columns)]
+    if table.parent:
+        return parents if part.parent else []
+    return [up for up in parents if inheritable_check(up, part.name)]
+
+
+def with_orphans_local(catalog: Catalog, child: Table) -> Table:
+    """Return a child with the columns and checks that it no longer inherits from any parent marked as its own."""
+
+    def kept(part: Part) -> Part:
+        return part if part.is_local or inherited_from(catalog, child, part) else replace(part, is_local=True)
+
+    return replace(child, columns=tuple(map(kept, child.columns)), constraints=tuple(map(kept, child.constraints)))
+
+
+def sole_copies(catalog: Catalog, table: Table, part: Part) -> list[tuple[Table, Part]]:
+    """Return (descendant, its copy) for the inheritance children that have a column or check only through `table`."""
+    if isinstance(part, Constraint) and inheritable_check(table, part.name) is None:
+        return []
+    found, losing = [(table, part)], {table.oid}
+    for parent, _ in found:
+        for child in [catalog.table(oid) for oid in parent.children if oid not in losing]:
+            for copy in child.columns if isinstance(part, Column) else child.constraints:
+                is_copy = copy.name == part.name and not copy.is_local
+                if is_copy and all(each.oid in losing for each in inherited_from(catalog, child, copy)):
+                    found.append((child, cast("Part", copy)))
+                    losing.add(child.oid)
+    return found[1:]
+
+
+def has_columns_of(child: Table, parent: Table) -> bool:
+    """Check whether `child` has all columns of `parent`, with the same types."""
+    own, wanted = [
+        {(each.name, each.type, each.typmod) for each in table.columns if not each.dropped} for table in (child, parent)
+    ]
+    return own >= wanted
 
 
 def leaves(catalog: Catalog, table: Table) -> list[Table]:
@@ -73,10 +152,11 @@ def references_to(catalog: Catalog, table: Table) -> list[tuple[Table, Constrain
 def row_layout(source: Table, target: Table) -> tuple[int, ...] | None:
     """Return for each attribute of `target` its index in a row of `source`, or -1 if it is dropped.
 
-    Return None if rows of the two tables are interchangeable.
+    Return None if rows of the two tables are interchangeable. Those of an inheritance child never are.
     """
     numbers = column_numbers(target, source)
-    if len(source.columns) == len(target.columns) and all(mine == other for mine, other in numbers.items()):
+    is_alike = len(source.columns) == len(target.columns) and all(mine == other for mine, other in numbers.items())
+    if is_alike and (source is target or not source.inherits):
         return None
     return tuple([numbers.get(column.number, 0) - 1 for column in target.columns])
 

@@ -707,7 +707,7 @@ def _query(client: Client, node: ast.Copy) -> ast.Statement:
     columns = _chosen_columns(relation, node.columns)
     return ast.Select(
         targets=[ast.Target(expression=ast.ColumnReference(names=[column.name])) for column in columns],
-        from_=[ast.TableItem(relation=node.relation)],
+        from_=[ast.TableItem(relation=node.relation, only=True)],
     )
 
 

@@ -33,7 +33,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from storage.catalog.objects import Schema, Table
-from storage.catalog.partitions import ancestors, partitions_of
+from storage.catalog.partitions import ancestors, has_columns_of, parents_of, partitions_of
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -193,24 +193,25 @@ def _require_complete(draft: CatalogDraft, touched: list[int]) -> None:
     objects = draft.catalog.objects
     for table in map(objects.get, touched):
         if isinstance(table, Table):
-            for oid in (table.schema, table.parent, *table.indexes, *[each.table for each in table.partitions]):
+            related = table.parent, *table.inherits, *table.children, *[each.table for each in table.partitions]
+            for oid in (table.schema, *table.indexes, *related):
                 if oid and oid not in objects:
                     raise SqlError("XX000", f'table "{table.name}" would refer to the missing object {oid}')
 
 
 def _require_matching_partitions(before: Catalog, catalog: Catalog, touched: list[int]) -> None:
-    """Raise 42P16 unless partitions still have the columns of their parents. CASCADE may have reached only some."""
-
-    def columns_of(table: Table) -> list[tuple[str, int, int]]:
-        return sorted([(each.name, each.type, each.typmod) for each in table.columns if not each.dropped])
-
+    """Raise 42P16 unless partitions and children still have their parents' columns. CASCADE may have reached some."""
     for oid in touched:
         old, table = before.objects.get(oid), catalog.objects.get(oid)
         if isinstance(old, Table) and isinstance(table, Table) and old.columns != table.columns:
             for other in (*ancestors(catalog, table), *partitions_of(catalog, table)):
-                if columns_of(other) != columns_of(table):
+                if not (has_columns_of(other, table) and has_columns_of(table, other)):
                     message = f'"{table.name}" and "{other.name}" of one partition tree must have the same columns'
                     raise SqlError("42P16", message, hint="Drop the generated column from the partitioned table first.")
+            for parent in parents_of(catalog, table):
+                if not has_columns_of(table, parent):
+                    message = f'child table "{table.name}" must have all columns of "{parent.name}"'
+                    raise SqlError("42P16", message, hint="Drop the generated column from the parent table first.")
 
 
 def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Steps:

@@ -38,7 +38,7 @@ from frontend.stream.slots import position_of_snapshot
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
 from storage.catalog.objects import CHECKPOINT_ROLE_OID, Table, View, is_temporary
-from storage.catalog.partitions import subtree
+from storage.catalog.partitions import with_descendants
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -481,8 +481,11 @@ def _tables_to_lock(client: Client, node: ast.Lock) -> Generator[Signal, None, l
         relation = client.services.planner.resolve_relation(client.context, target.relation)
         require = partial(_require_lock, client, node.mode)
         require(relation)
-        tables.update((table.oid, table) for table in lock_table.tables_of(client.context, relation, require))
-    return [each for table in tables.values() for each in subtree(client.block.catalog, table)]
+        for table in lock_table.tables_of(client.context, relation, require):
+            is_only = target.only and table is relation and table.partition_key is None
+            reached = [table] if is_only else with_descendants(client.block.catalog, table)
+            tables.update((each.oid, each) for each in reached)
+    return list(tables.values())
 
 
 def _require_lock(client: Client, mode: str, relation: Relation, role: int | None = None) -> None:

@@ -36,7 +36,7 @@ from frontend.sql.plan.walk import walk
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from storage import optimizations
 from storage.catalog.objects import Table
-from storage.catalog.partitions import ancestors, subtree
+from storage.catalog.partitions import ancestors, has_columns_of, subtree, with_descendants
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
@@ -476,7 +476,7 @@ def _check_current(planned: PlannedStatement, catalog: Catalog) -> None:
 
 
 def _require_whole_partitions(planned: PlannedStatement, draft: CatalogDraft) -> None:
-    """Raise 55006 if a statement inside DDL could meet partitions of which only some have been changed yet."""
+    """Raise 55006 if a statement inside DDL could meet a tree of tables of which only some have been changed yet."""
     catalog = draft.catalog
     touched = [each for each in map(catalog.objects.get, set(draft.touched)) if isinstance(each, Table)]
     changing = {each.oid for each in touched if each.parent or each.partitions}
@@ -487,6 +487,10 @@ def _require_whole_partitions(planned: PlannedStatement, draft: CatalogDraft) ->
             has_keys = any(each.referenced_by or any(one.kind == "f" for one in each.constraints) for each in tree)
             if (planned.bound.writes and has_keys) or any(each.oid in changing for each in tree):
                 raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing partitions')
+    for table in [each.relation for each in planned.bound.required_privileges]:
+        below = with_descendants(catalog, table) if isinstance(table, Table) and table.children else ()
+        if not all(has_columns_of(child, below[0]) for child in below):
+            raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing its child tables')
 
 
 def _require_writable(planned: PlannedStatement, transaction: Transaction) -> None:

@@ -209,6 +209,7 @@ class Grouping:
         self.sets = sets
         self.columns = [query.new_column(_key_name(query, key), key) for key in keys]
         self._added: dict[int, logical.Column] = {}
+        self._arbitrary: tuple[int, ...] = ()  # the indexes of the added keys that can differ within a group
         self._kept = {column.id for _, column in query.aggregates}
         self._kept.update(column.id for _, column, _ in query.groupings)
         self._kept.update(column.id for window in query.windows for _, column in window.calls)
@@ -276,6 +277,8 @@ class Grouping:
             self.query.binding.constraints.add(key.oid)
         column = self.query.new_column(source.column_name(attribute), expression)
         self._added[expression.id] = column
+        if source.table.children:  # Children can repeat a key. PostgreSQL then shows any one row of the group.
+            self._arbitrary += (len(self.keys),)
         self.keys.append(replace(expression, position=0))
         self.columns.append(column)
         if self.sets is not None:
@@ -344,10 +347,12 @@ class Grouping:
             groupings=groupings,
         )
         keys = tuple([grouping_key(self.query.binding, key) for key in self.keys])
+        for place in self._arbitrary:
+            keys = (*keys[:place], logical.Constant(type=oids.BOOL, value=True), *keys[place + 1 :])
         return node if all(map(is_, keys, self.keys)) else self._by_collation_keys(node, keys)
 
     def _by_collation_keys(self, node: logical.Aggregate, keys: tuple[logical.Expression, ...]) -> logical.Plan:
-        """Group by `keys`, of which some are collation keys. Each of those columns shows one value of its group."""
+        """Group by `keys`, of which some differ from the node's. Each of those columns shows one value of its group."""
         (any_value,) = procs_by_name("any_value")
         columns = list(node.columns)
         outputs: list[logical.Expression] = [*map(reference, columns)]

@@ -23,7 +23,8 @@ from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.pg_type import pg_type_rows
-from storage.catalog.objects import Domain
+from storage.catalog.objects import Domain, Table
+from storage.catalog.partitions import descends_from
 from storage.catalog.type_oids import element_of, is_user_type, number_of
 
 CoercionContext = Literal["i", "a", "e"]
@@ -109,6 +110,8 @@ def can_coerce(binding: StatementBinding, source: int, target: int, context: Coe
         return True
     if target == oids.RECORD and types.is_row(source):
         return True
+    if source >= oids.FIRST_USER_OID and _is_child_row(binding, source, target):
+        return True
     if source == oids.RECORDARRAY and is_user_type(target):
         return types.is_row(types.element(target) or oids.INT4)
     return target == oids.RECORDARRAY and types.is_row(types.element(source) or oids.INT4)
@@ -184,6 +187,8 @@ def coerce(
         return _record_to_row(binding, expression, target, context, position)
     if types.is_row(source) and target == oids.RECORD:
         return expression
+    if _is_child_row(binding, source, target):
+        return _to_parent_row(binding, expression, target, position or expression.position)
     if target == oids.RECORDARRAY:
         return expression
     if source == oids.RECORDARRAY and isinstance(expression, logical.ArrayConstructor):
@@ -274,6 +279,34 @@ def _record_to_row(
         names=tuple([field.name for field in fields]),
         position=where,
     )
+
+
+def _is_child_row(binding: StatementBinding, source: int, target: int) -> bool:
+    """Check whether `source` is the row type of a partition or child of the table whose row type is `target`."""
+    child, parent = map(binding.catalog.relation_of_type, (source, target))
+    return (
+        isinstance(child, Table)
+        and isinstance(parent, Table)
+        and (child.type, parent.type) == (source, target)
+        and descends_from(binding.catalog, child, parent.oid)
+    )
+
+
+def _to_parent_row(
+    binding: StatementBinding, row: logical.Expression, target: int, position: int
+) -> logical.Expression:
+    """Convert a child table's row to the row type of an ancestor, whose columns it has under the same names."""
+    places = {field.name: place for place, field in enumerate(binding.types.fields(row.type) or ())}
+    wanted = binding.types.fields(target) or ()
+    whole = logical.CaseValue(type=row.type)
+    fields = [
+        logical.FieldSelect(type=each.type, typmod=each.typmod, operand=whole, index=places[each.name])
+        for each in wanted
+    ]
+    converted = logical.RowConstructor(type=target, fields=tuple(fields), names=tuple([each.name for each in wanted]))
+    is_null = logical.NullTest(type=oids.BOOL, operand=whole, negated=False)
+    branch = is_null, logical.Constant(type=target, value=None)
+    return logical.CaseExpression(type=target, operand=row, branches=(branch,), otherwise=converted, position=position)
 
 
 def cannot_cast(binding: StatementBinding, source: int, target: int, position: int) -> SqlError:

@@ -515,6 +515,8 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
         target.written.require_columns(names, lambda privileges: privileges.updated)
     key = source.use(logical.ROW_KEY)
     row = source.use(logical.WHOLE_ROW)
+    if target.table.children:  # for RETURNING
+        source.use(logical.TABLEOID)
     source.close()
     source.written_xmax = logical.Constant(type=oids.XID, value=0)  # the new row version has not been deleted
     partition_id = partition_column(query, target.table, source)
@@ -528,7 +530,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
             expressions=tuple([reference(column) for column in plan.columns])
             + tuple([record for _, record in assigned.records]),
         )
-    write_target = bind_target(query.binding, target.table, target.row_ids, ("UPDATE",))
+    write_target = bind_target(query.binding, target.table, target.row_ids, ("UPDATE",), source.is_only)
     view_checks = () if target.written is None else target.written.checks
     write_target = replace(write_target, partition_id=partition_id, view_checks=view_checks)
     for name, identifier in source.system_ids().items():  # The scan has only the old row's values.
@@ -559,7 +561,7 @@ def _bind_delete(query: Query, node: ast.Delete) -> logical.Plan:
     source.close()
     return logical.Delete(
         columns=columns,
-        target=bind_target(query.binding, target.table, target.row_ids, ("DELETE",)),
+        target=bind_target(query.binding, target.table, target.row_ids, ("DELETE",), source.is_only),
         source=join_sources(sources, condition),
         key_id=key.id,
         row_id=row.id,

@@ -99,9 +99,10 @@ class _Merge:
             if "w" in privileges.privilege_codes:  # the updated row must also be readable
                 privileges.privilege_codes |= self.target.privileges.privilege_codes
         inserts = any(when.action == "insert" for when in node.whens)
+        operations = [when.action.upper() for when in node.whens]
         return logical.Merge(
             columns=(),
-            target=bind_target(query.binding, self.table, self.row_ids, [when.action.upper() for when in node.whens]),
+            target=bind_target(query.binding, self.table, self.row_ids, operations, self.target.is_only),
             source=make_join("left" if inserts else "inner", join_sources(sources), self.target.build(), condition),
             key_id=key.id,
             row_id=row.id,

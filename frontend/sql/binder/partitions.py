@@ -1,4 +1,4 @@
-"""Binding of partition keys, for scans of partitioned tables and for routing the rows that are written to them."""
+"""Binding of scans that include partitions or inheritance children, and of the partition keys that route rows."""
 
 from __future__ import annotations
 
@@ -7,12 +7,20 @@ from frontend.sql.binder.stored_expressions import bind_in_row, row_namespace
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import replace
 from storage.catalog.objects import Table
-from storage.catalog.partitions import column_numbers, subtree
+from storage.catalog.partitions import column_numbers, subtree, with_descendants
 
 
 def use_subtree(binding: StatementBinding, table: Table) -> list[Table]:
     """Make the statement depend on a table and all its partitions, and return them, the table first."""
     tables = subtree(binding.catalog, table)
+    for each in tables:
+        binding.use_relation(each.oid, each.version)
+    return tables
+
+
+def use_descendants(binding: StatementBinding, table: Table) -> list[Table]:
+    """Do the same as `use_subtree`, but include inheritance children."""
+    tables = with_descendants(binding.catalog, table)
     for each in tables:
         binding.use_relation(each.oid, each.version)
     return tables
@@ -55,8 +63,8 @@ def bind_keys(
 
 
 def partitioned_scan(binding: StatementBinding, scan: logical.Scan) -> logical.PartitionedScan:
-    """Turn the scan of a partitioned table into a scan of its partitions."""
-    tables = use_subtree(binding, scan.table)
+    """Turn the scan of a partitioned table or inheritance parent into a scan of all tables that hold its rows."""
+    tables = use_descendants(binding, scan.table)
     ids = {attribute: column.id for attribute, column in zip(scan.attributes, scan.columns, strict=True)}
     return logical.PartitionedScan(
         columns=scan.columns,

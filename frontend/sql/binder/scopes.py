@@ -95,7 +95,7 @@ class TableSource(Source):
         named: The attributes referenced individually, not only as part of a whole-row reference.
         written_xmax: The value of xmax in RETURNING.
         view_plan: The query that supplies the rows if `table` is a `ViewTarget`.
-        is_only: The table is named with ONLY, which excludes its partitions.
+        is_only: The table is named with ONLY, which excludes its partitions and inheritance children.
     """
 
     view_plan: logical.Plan | None = None
@@ -162,7 +162,6 @@ class TableSource(Source):
         return column
 
     def build(self) -> logical.Plan:
-        from frontend.sql.binder.partitions import partitioned_scan
         from frontend.sql.binder.row_security import barrier
 
         if not self._secured:
@@ -179,8 +178,11 @@ class TableSource(Source):
             alias=self.alias,
             attributes=attributes,
         )
-        is_partitioned = self.table.partition_key is not None and not self.is_only
-        scan: logical.Plan = partitioned_scan(self.query.binding, own) if is_partitioned else own
+        scan: logical.Plan = own
+        if (self.table.partition_key is not None or self.table.children) and not self.is_only:
+            from frontend.sql.binder.partitions import partitioned_scan
+
+            scan = partitioned_scan(self.query.binding, own)
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
         if self._security is None:
@@ -321,8 +323,8 @@ class RowSource(Source):
 
     def __init__(self, query: Query, alias: str, columns: Sequence[Column], table: Table | None = None) -> None:
         super().__init__(query, alias)
+        self.table = table
         self.table_oid = 0 if table is None else table.oid
-        self.is_partitioned = table is not None and table.partition_key is not None
         self.row_type = oids.RECORD if table is None or not table.type else table.type
         self.relation_name = None if table is None else table.name
         self.by_number = {column.number: column for column in columns}
@@ -535,7 +537,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         if item.source.query.kind in ("CHECK", "GENERATED AS"):  # A copy or a dump would keep this table's OID.
             raise unsupported("tableoid in a CHECK constraint or a generated column", position=position)
-        if item.source.is_partitioned:
+        table = item.source.table
+        if table is not None and (table.partition_key or (table.children and item.source.query.kind == "POLICY")):
             raise not_written_yet(name, position)
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)
     if isinstance(item.source, RowSource) and item.source.privileges is not None:

@@ -11,7 +11,14 @@ from collections.abc import Collection, Iterator
 from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, row_namespace
-from frontend.sql.binder.write_targets import any_constraints, bind_write_target, by_number, default_value, new_row_ids
+from frontend.sql.binder.write_targets import (
+    any_constraints,
+    bind_write_target,
+    by_number,
+    default_value,
+    new_row_ids,
+    with_leaves,
+)
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
@@ -21,12 +28,19 @@ from storage.catalog.partitions import references_to, subtree
 
 
 def bind_target(
-    binding: StatementBinding, table: Table, row_ids: tuple[int, ...], operations: Collection[str]
+    binding: StatementBinding, table: Table, row_ids: tuple[int, ...], operations: Collection[str], is_only: bool = True
 ) -> logical.WriteTarget:
-    """Bind the target of a statement that performs `operations`, with the triggers and foreign keys that apply."""
+    """Bind the target of a statement that performs `operations`, with the triggers and foreign keys that apply.
+
+    Args:
+        is_only: The statement changes no rows of inheritance children.
+    """
     target = bind_write_target(binding, table, row_ids)
+    if table.children and not is_only:
+        target = with_leaves(binding, target)
     if target.keys:
-        of_rows = {*operations, "INSERT", "DELETE"} if "UPDATE" in operations else operations  # Rows can move.
+        can_move = "UPDATE" in operations and table.partition_key is not None
+        of_rows = {*operations, "INSERT", "DELETE"} if can_move else operations
         leaves = tuple([_with_enabled(binding, leaf, of_rows, (True,)) for leaf in target.leaves])
         return replace(_with_enabled(binding, target, operations, (False,)), leaves=leaves, **any_constraints(leaves))
     return _with_enabled(binding, target, operations, (False, True))

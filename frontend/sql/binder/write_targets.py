@@ -14,7 +14,7 @@ from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.from_items import cannot_open_index, find_relation
 from frontend.sql.binder.operations import call_by_name, make_operator
-from frontend.sql.binder.partitions import bind_keys, use_subtree
+from frontend.sql.binder.partitions import bind_keys, use_descendants, use_subtree
 from frontend.sql.binder.scopes import Source, TableSource
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, bind_in_row, row_namespace
@@ -82,13 +82,20 @@ def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[in
     target = bind_own_target(binding, table, row_ids)
     if table.partition_key is None:
         return target
-    tables = use_subtree(binding, table)
+    return with_leaves(binding, target)
+
+
+def with_leaves(binding: StatementBinding, target: logical.WriteTarget) -> logical.WriteTarget:
+    """Return the target of a partitioned table or inheritance parent, with those of all tables that hold its rows."""
+    table = target.table
+    tables = use_descendants(binding, table)
     partitioned = [each for each in tables if each.partition_key is not None]
+    keys = bind_keys(binding, partitioned, table, by_number(table, target.row_ids))
     query = Query(binding)
     leaves = [_bind_table(binding, each, new_row_ids(query, each)) for each in tables if each.partition_key is None]
     return replace(
         target,
-        keys=bind_keys(binding, partitioned, table, by_number(table, row_ids)),
+        keys=keys or (logical.BoundKey(table=table, parts=()),),
         leaves=tuple([replace(leaf, routed_from=table) for leaf in leaves]),
         **any_constraints(leaves),
     )

@@ -198,7 +198,7 @@ def new_row_code(pipe: Pipeline, values: Sequence[logical.Expression | None], sc
 
 def _with_written_row(pipe: Pipeline, target: logical.WriteTarget, scope: Scope, row: str) -> Scope:
     """Return `scope` with the target's columns and tableoid bound to a row that has been written."""
-    never = {*target.not_null, *target.table.row_key}
+    never = () if target.table.children else {*target.not_null, *target.table.row_key}  # A child may allow NULL.
     inner = dict(scope)
     for place, identity in enumerate(target.row_ids):
         if identity:

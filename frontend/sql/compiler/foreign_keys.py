@@ -128,7 +128,7 @@ class RoutedConstraints:
                 return self._moved(source, leaf, key, old, new)
         links = self._links.get(leaf)
         if links is None:
-            changed = None if self._changed is None else leaf.numbers(self._changed)
+            changed = None if self._changed is None else leaf.changed(self._changed)
             links = AffectedConstraints(
                 leaf.target, leaf.writer, changed, was_written=self._was_written, role=self._role
             )

@@ -51,9 +51,11 @@ def bound_test(target: logical.WriteTarget, child: int = 0) -> Callable[[Row, Co
 
 def router(target: logical.WriteTarget) -> Callable[[Row, Context], int]:
     """Return a function from a row of a partitioned table to the OID of its leaf. It raises 23514 if there is none."""
+    root, width = target.table.oid, len(target.table.columns)
+    if target.table.partition_key is None:  # See `logical.Scan` for the rows of an inheritance child.
+        return lambda row, _: row[width] if len(row) > width else root
     functions = _key_functions(target, target.keys)
     levels = {key.table.oid: (bounds_of(key.table), each) for key, each in zip(target.keys, functions, strict=True)}
-    root = target.table.oid
 
     def route(row: Row, context: Context) -> int:
         oid = root

@@ -1,4 +1,4 @@
-"""Firing of triggers for a write to a partitioned table.
+"""Firing of triggers for a write to a partitioned table, or to an inheritance parent and its children.
 
 The table that the statement names fires its statement triggers and collects the transition tables. Each row fires the
 row triggers of its leaf. A row that an UPDATE moves fires BEFORE UPDATE, and then the DELETE triggers of the leaf that
@@ -41,7 +41,6 @@ class PartitionFiring(Firing):
         self._writer = cast("PartitionWriter", row_writer(target))
 
     def _of(self, leaf: Leaf, operation: Operation) -> Firing:
-        # The row triggers of a partition have no transition tables, so they add nothing to the changes.
         return Firing(self._triggers.of_leaf(leaf, operation), self._state, self._queue, self._changes)
 
     def before_row(self, key: bytes | None, old: Row | None, new: Row | None) -> Row | None:

@@ -2,6 +2,9 @@
 
 Statements see rows in the layout of the table that they name. A leaf whose columns are numbered differently gets a
 converted copy. An UPDATE that changes a row's leaf deletes the row there and inserts it into the other.
+
+It also serves an UPDATE, DELETE or MERGE on an inheritance parent. A child's row carries its table and its own columns
+with it (see `logical.Scan`), and never changes its leaf.
 """
 
 from __future__ import annotations
@@ -51,6 +54,10 @@ class Leaf:
             found = self._changed[changed] = frozenset([numbers[number] for number in changed])
         return found
 
+    def changed(self, changed: frozenset[int]) -> frozenset[int]:
+        """Return the leaf's attributes that an UPDATE may change, given `Triggers.changed` of the statement's table."""
+        return self.numbers(changed)
+
     def write(self, row: Row, function: Callable[[Row], Any]) -> Any:
         """Call `function` with the leaf's form of `row`, and copy the generated columns that it computes back."""
         own = self.own(row)
@@ -58,6 +65,28 @@ class Leaf:
         if own is not row and self.target.generated:
             row[:] = self.as_parent(own)
         return result
+
+
+class _Child(Leaf):
+    """An inheritance child, which can have columns that the parent lacks."""
+
+    def __init__(self, parent: Table, target: logical.WriteTarget) -> None:
+        super().__init__(parent, target)
+        self._places = [(theirs - 1, mine - 1) for theirs, mine in column_numbers(parent, target.table).items()]
+
+    def own(self, row: Row) -> Row:
+        own = list(row[-1])
+        for theirs, mine in self._places:
+            own[mine] = row[theirs]
+        return own
+
+    def as_parent(self, row: Row) -> Row:
+        return [*super().as_parent(row), self.target.table.oid, row]
+
+    def changed(self, changed: frozenset[int]) -> frozenset[int]:
+        if any(each.trigger.timing == "BEFORE" for each in self.target.triggers):
+            return frozenset([column.number for column in self.target.table.columns if not column.dropped])
+        return self.numbers(changed)
 
 
 class _HeldWrites:
@@ -82,7 +111,10 @@ class PartitionWriter(RowWriter):
         self.table = target.table
         self._route = router(target)
         self.fits = bound_test(target) if target.ancestors else None
-        self._leaves = {leaf.table.oid: Leaf(target.table, leaf) for leaf in target.leaves}
+        self._leaves = {
+            leaf.table.oid: (_Child if leaf.table.inherits and leaf.table is not self.table else Leaf)(self.table, leaf)
+            for leaf in target.leaves
+        }
         self._by_storage = {leaf.target.table.storage.to_bytes(4, "big"): leaf for leaf in self._leaves.values()}
         unique = [bound.index for bound in target.indexes if bound.index.exclusive]
         self.referable = frozenset([part.number for index in unique for part in index.key])
@@ -109,7 +141,7 @@ class PartitionWriter(RowWriter):
 
     def generate(self, key: bytes | None, row: Row, context: Context, changed: frozenset[int] | None) -> None:
         leaf = self.leaf_for(row, context)
-        in_place = leaf.numbers(changed) if key and changed is not None and self.leaf_at(key) is leaf else None
+        in_place = leaf.changed(changed) if key and changed is not None and self.leaf_at(key) is leaf else None
         leaf.write(row, lambda own: leaf.writer.generate(key, own, context, in_place))
 
     def _prepare(self, row: Row, context: Context) -> None:
@@ -169,7 +201,7 @@ class PartitionWriter(RowWriter):
             if source is not destination:
                 source.writer.delete(transaction, key, source.own(old), context)
                 return self._insert(transaction, new, context)
-            in_place = source.writer.updater(source.numbers(changed))
+            in_place = source.writer.updater(source.changed(changed))
             found: bytes = source.write(new, lambda own: in_place(transaction, key, source.own(old), own, context))
             return found
 

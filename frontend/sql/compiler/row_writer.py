@@ -104,7 +104,7 @@ def with_generated(target: logical.WriteTarget, assigned: frozenset[int]) -> fro
 def row_writer(target: logical.WriteTarget) -> RowWriter:
     """Return the cached `RowWriter` for this version of the table and its indexes."""
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
-    if target.table.parent or target.keys:
+    if target.table.parent or target.keys or target.routed_from:
         parts += (*[key.table for key in target.ancestors], target.keys, target.routed_from)
     expressions = target.generated, target.checks, target.indexes, target.ancestors
     identity = (*map(id, parts), *walk.catalog_facts(expressions))

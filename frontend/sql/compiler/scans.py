@@ -215,6 +215,8 @@ class _Reader:
             if self.node.layout is None:
                 return Binding(self.row, False)
             values = ["None" if place < 0 else f"{self.row}[{place}]" for place in self.node.layout]
+            if self.table.inherits:
+                values += [str(self.table.oid), self.row]
             return Binding(f"[{', '.join(values)}]", False)
         if attribute == logical.ROW_KEY:
             return Binding(self.key, False)

@@ -169,8 +169,11 @@ class Triggers:
         ]
         if any(each.trigger.timing == "BEFORE" and each.trigger.per_row for each in own):
             updated |= {number for number, _ in target.generated}  # The trigger may change what they depend on.
-        self.keeps_old = any(each.trigger.old_table for each in own)
-        self.keeps_new = any(each.trigger.new_table for each in own)
+        of_leaves = [each for leaf in target.leaves for each in leaf.triggers if each.trigger.enabled in modes]
+        # The table that the statement names collects the transition tables, also for an inheritance parent's own leaf.
+        readers = [each.trigger for each in (*own, *of_leaves) if operation in each.trigger.operations]
+        self.keeps_old = target.routed_from is None and any(each.old_table for each in readers)
+        self.keeps_new = target.routed_from is None and any(each.new_table for each in readers)
         self.before_statement: list[_Compiled] = []
         self.before_row: list[_Compiled] = []
         self.before_checks: list[_Compiled] = []
@@ -185,7 +188,6 @@ class Triggers:
                     updated,
                 )  # fmt: skip
                 self._list_for(trigger).append(_Compiled(trigger, data, _compile_condition(bound)))
-        of_leaves = [each for leaf in target.leaves for each in leaf.triggers if each.trigger.enabled in modes]
         self._functions = {oid for each in (*own, *of_leaves) for oid in each.functions}
         self.is_empty = not (own or of_leaves)
         self._tables = [] if self.is_empty else [self.table, *[leaf.table for leaf in target.leaves if leaf.triggers]]

@@ -68,7 +68,7 @@ from storage.catalog.objects import (
     UserType,
     View,
 )
-from storage.catalog.partitions import partitions_of, references_to
+from storage.catalog.partitions import partitions_of, references_to, with_orphans_local
 from storage.catalog.references import (
     SEPARATOR,
     ColumnReference,
@@ -358,6 +358,7 @@ class Removal:
                             if item.oid in policy.depends_on:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(relation, Table):
+                    yield from [DropTarget("relation", child) for child in relation.children]
                     for referencing, constraint in references_to(self.catalog, relation):
                         if referencing.oid != item.oid:
                             yield DropTarget("constraint", referencing.oid, constraint.oid)
@@ -635,7 +636,14 @@ class Removal:
                 parent = draft.catalog.table(index.parent)
                 others = tuple([each for each in parent.partitions if each.table != oid])
                 draft.put(msgspec.structs.replace(parent, partitions=others))
+            elif isinstance(index, Table):
+                for parent in [draft.catalog.table(each) for each in index.inherits if each not in gone]:
+                    children = tuple([each for each in parent.children if each != oid])
+                    draft.put(msgspec.structs.replace(parent, children=children))
         draft.drop(*gone)
+        for oid in {item.oid for item in self._chosen if item.kind in ("column", "constraint")}:
+            for child in getattr(draft.catalog.objects.get(oid), "children", ()):
+                draft.put(with_orphans_local(draft.catalog, draft.catalog.table(child)))
         self._drop_attributes()
         self._unpublish(gone)
         database = draft.catalog.database

@@ -4,7 +4,7 @@ Such a node would stop at a record of an unknown kind. An unknown field is worse
 write rows without firing a table's triggers, or encode keys without their collation.
 
 The formats are those of `journal.raft.transport.RECORD_FORMAT`. Format 3 added no catalog records, and format 4
-added the references of stored definitions and the entry lists of indexes.
+added the references of stored definitions and the entry lists of indexes. Format 6 added table inheritance.
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 def required_format(item: CatalogObject) -> int:
     """Return the oldest record format that has everything in a record."""
     oldest = TRAITS[type(item)].record_format
+    if isinstance(item, Table) and (item.inherits or item.children):
+        return max(oldest, 6)
     has_references = any(SEPARATOR in each.stored for each in definitions_of(item))
     if has_references or (isinstance(item, Index) and item.has_entry_lists):
         return max(oldest, 4)

@@ -418,7 +418,8 @@ class Scan(Plan):
     `attributes[i]` is the attribute number, possibly a pseudo one, of `columns[i]`. The planner sets `path` to an
     `AccessPath` and can move filter conditions into it. `repeated` holds the attributes that the planner knows to have
     few distinct values. `layout` rearranges the WHOLE_ROW of a partition to match its partitioned table (see
-    `storage.catalog.partitions.row_layout`).
+    `storage.catalog.partitions.row_layout`). For an inheritance child, the table's OID and its own row then follow the
+    parent's attributes, so that a writer finds the row's table and its other columns.
     """
 
     table: Table
@@ -431,7 +432,10 @@ class Scan(Plan):
 
 @plan_node
 class BoundKey:
-    """The partition key of `table`, over some row. A part is None if the row lacks one of its columns."""
+    """The partition key of `table`, over some row. A part is None if the row lacks one of its columns.
+
+    The key of an inheritance parent has no parts, because each row stays in the table that it was read from.
+    """
 
     table: Table
     parts: tuple[Expression | None, ...]
@@ -439,7 +443,7 @@ class BoundKey:
 
 @plan_node
 class PartitionedScan(Plan):
-    """A scan of a partitioned table, which the planner replaces by scans of the leaves of its tree.
+    """A scan of a partitioned table or inheritance parent, which the planner replaces by scans of `leaves`.
 
     `attributes` are as in `Scan`. `keys` has an item for each partitioned table of the tree.
     """
@@ -854,6 +858,7 @@ class WriteTarget:
         ancestors: For a partition that is written directly, the keys of its parent, grandparent and so on.
         keys, leaves: For a partitioned table, the keys of all partitioned tables in its tree, and the targets to which
             rows are routed. `checked_later` and `referencing` then only tell whether any leaf has such constraints.
+            The leaves of an inheritance parent are the table itself and its descendants.
         routed_from: For such a leaf, the partitioned table. Errors show rows as that table's.
         partition_id: The column id by which RETURNING refers to the OID of the leaf that holds the row.
         view_checks: The CHECK OPTION conditions over `row_ids`, innermost view first, applied to written rows.

@@ -50,7 +50,7 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
-from storage.catalog.partitions import ancestors, subtree
+from storage.catalog.partitions import ancestors, with_descendants
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation
@@ -252,7 +252,7 @@ def _changed(
 
     Code can see the names of objects that it does not read, as in `to_jsonb(ROW(…)::a_type)` or `tableoid::regclass`.
     """
-    for then in [each for table in reached if isinstance(table, Table) for each in subtree(past, table)]:
+    for then in [each for table in reached if isinstance(table, Table) for each in with_descendants(past, table)]:
         now = current.objects.get(then.oid)
         if (
             not isinstance(now, Table)
@@ -340,7 +340,8 @@ def _superseded(
     }
     waiting = [*reached.values()]
     for table in waiting:
-        for oid in {oid for each in (*ancestors(past, table), *subtree(past, table)) for oid in each.referenced_by}:
+        related = *ancestors(past, table), *with_descendants(past, table)
+        for oid in {oid for each in related for oid in each.referenced_by}:
             if oid not in reached:
                 waiting.append(reached.setdefault(oid, past.table(oid)))
     runs_current_code = snapshot.is_in_routine or _is_filtered(asking, required)
@@ -449,9 +450,9 @@ def _is_current_or_known(asking: Principal, one: RequiredPrivileges, snapshot: S
 
 
 def _has_lost_partition(principal: Principal, then: Table, snapshot: Snapshot) -> bool:
-    """Check whether a partition that a table had at the snapshot has been detached, dropped or truncated since."""
-    now = {each.oid: each.storage for each in subtree(principal.catalog, principal.catalog.table(then.oid))}
-    return any(now.get(each.oid) != each.storage for each in subtree(snapshot.catalog, then)[1:])
+    """Check whether a table's partition or child at the snapshot has been detached, dropped or truncated since."""
+    now = {each.oid: each.storage for each in with_descendants(principal.catalog, principal.catalog.table(then.oid))}
+    return any(now.get(each.oid) != each.storage for each in with_descendants(snapshot.catalog, then)[1:])
 
 
 def _reads_dropped_column(one: RequiredPrivileges, now: Table) -> bool:

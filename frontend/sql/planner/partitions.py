@@ -6,6 +6,8 @@ Each arm is planned like a scan of an ordinary table, with that partition's inde
 partition key with constants remove arms from the plan. Comparisons with other values that do not depend on the row
 (parameters, stable functions, columns of an outer row) are evaluated whenever the scan starts, and select among the
 remaining arms. Every arm still tests all conditions, so pruning only has to avoid excluding too much.
+
+An inheritance parent has an arm for itself and one for each descendant. It has no key, so none is excluded.
 """
 
 from __future__ import annotations
@@ -51,6 +53,10 @@ def expanded(scan: logical.PartitionedScan, conditions: Sequence[logical.Express
     for condition in conditions:  # A condition that can fail must not overtake an earlier one, which may guard it.
         is_copied = _may_copy(condition) and (not above or is_leakproof(condition))
         (down if is_copied else above).append(condition)
+    if not scan.keys:
+        arms = tuple([filtered(partition_scan(scan, leaf), down) for leaf in scan.leaves])
+        tables = tuple([leaf.oid for leaf in scan.leaves])
+        return filtered(logical.Append(columns=scan.columns, arms=arms, tables=tables), above)
     pruning = _Pruning(scan, down if ENABLED.partition_pruning else ())
     known = [item.value if isinstance(item, logical.Constant) else _UNKNOWN for item in pruning.values]
     kept = pruning.select(known)

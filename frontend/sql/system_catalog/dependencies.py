@@ -179,6 +179,8 @@ def _table(table: Table) -> Iterator[Row]:
     yield from _types_of_columns(table)
     if table.parent:
         yield (CLASS_OID, table.oid, 0, CLASS_OID, table.parent, 0, "a")
+    for parent in table.inherits:
+        yield (CLASS_OID, table.oid, 0, CLASS_OID, parent, 0, "n")
     for column in table.columns:
         if column.default is None or column.dropped:
             continue

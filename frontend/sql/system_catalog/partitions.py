@@ -30,6 +30,8 @@ def _pg_inherits(context: Context, objects: Objects) -> Iterator[Row]:
     for item in objects:
         if isinstance(item, Table | Index) and item.parent:
             yield (item.oid, item.parent, 1, False)
+        elif isinstance(item, Table):
+            yield from [(item.oid, parent, place, False) for place, parent in enumerate(item.inherits, 1)]
 
 
 @rows_by_object("pg_catalog", "pg_partitioned_table", keys=("partrelid",))

@@ -6,6 +6,7 @@ The system relations are listed too. Their rows come from PostgreSQL's built-in 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import Any, NamedTuple
@@ -49,6 +50,7 @@ from storage.catalog.objects import (
     is_temporary,
 )
 from storage.catalog.objects import Sequence as SequenceRecord
+from storage.catalog.partitions import inherited_from, parents_of
 from storage.catalog.references import written_text
 from storage.catalog.type_oids import element_of, form_of, holds_labels
 
@@ -202,7 +204,7 @@ def _class_row(catalog: Catalog, item: Table | View | Index | SequenceRecord | C
     oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
     is_partition = isinstance(item, Table | Index) and bool(item.parent)
     table = catalog.table(item.table) if isinstance(item, Index) else item
-    has_partitions = isinstance(table, Table) and bool(table.partitions)
+    has_partitions = isinstance(table, Table) and bool(table.partitions or (table.children and item is table))
     if isinstance(table, Table) and table.partition_key is not None:
         kind, method, storage = ("p", 0, 0) if item is table else ("I", method, 0)
     return (
@@ -236,16 +238,16 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
 def _attribute(relation: int, name: str, type_oid: int, number: int, typmod: int = -1, **fields: Any) -> Row:
     """Return the pg_attribute row of a column that has no record in the catalog. `fields` are those of `Column`."""
     fields["collation"] = layout_of(type_oid).collation
-    return _column_row(relation, Column(number=number, name=name, type=type_oid, typmod=typmod, **fields), None, False)
+    return _column_row(relation, Column(number=number, name=name, type=type_oid, typmod=typmod, **fields), None)
 
 
-def _column_row(relation: int, column: Column, acl: list[str] | None, is_inherited: bool) -> Row:
+def _column_row(relation: int, column: Column, acl: list[str] | None, is_local: bool = True, parents: int = 0) -> Row:
     layout, dropped = layout_of(column.type), column.dropped
     return (
         relation, column.name, 0 if dropped else column.type, layout.length, column.number, -1, column.typmod,
         int(_is_array(column.type)), layout.by_value, layout.alignment, column.stored or layout.storage,
         column.compressed, column.not_null, column.default is not None, column.missing is not None and not dropped,
-        column.identity, "s" if column.generated else "", dropped, not is_inherited, int(is_inherited),
+        column.identity, "s" if column.generated else "", dropped, is_local, parents,
         0 if dropped else column.statistics_target, column.collation, acl,
         [f"{option}={value}" for option, value in column.options.items()] if column.options else None, None, None,
     )  # fmt: skip
@@ -285,10 +287,13 @@ def _system_relation_attributes(relation: VirtualRelation) -> list[Row]:
 
 
 def _columns(
-    catalog: Catalog, relation: int, columns: Sequence[Column], *, is_inherited: bool = False
+    catalog: Catalog, relation: int, columns: Sequence[Column], parents: Sequence[Table] = ()
 ) -> Iterator[Row]:
+    counts = Counter([each.name for parent in parents for each in parent.columns if not each.dropped])
+    is_partition = any(parent.partition_key for parent in parents)
     for column in columns:
-        yield _column_row(relation, column, acl_texts(catalog, column.acl), is_inherited and not column.dropped)
+        is_local = column.dropped or (column.is_local and not is_partition)
+        yield _column_row(relation, column, acl_texts(catalog, column.acl), is_local, counts[column.name])
 
 
 def key_column_name(table: Table, part: KeyPart, used: Sequence[str]) -> str:
@@ -314,7 +319,7 @@ def _pg_attribute(context: Context, objects: Objects) -> Iterator[Row]:
                 yield from _system_relation_attributes(item)
             case Table():
                 yield from _system_attributes(item.oid)
-                yield from _columns(catalog, item.oid, item.columns, is_inherited=bool(item.parent))
+                yield from _columns(catalog, item.oid, item.columns, parents_of(catalog, item))
             case View():
                 yield from _columns(catalog, item.oid, item.columns)
             case CompositeType():
@@ -554,8 +559,8 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         constraint.on_update if is_foreign else " ",
         constraint.on_delete if is_foreign else " ",
         ("f" if constraint.match_full else "s") if is_foreign else " ",
-        not constraint.parent,
-        int(bool(constraint.parent)),
+        constraint.is_local and not constraint.parent,
+        len(inherited_from(catalog, table, constraint)) if isinstance(table, Table) else 0,
         constraint.no_inherit
         or (constraint.kind != "c" and not constraint.parent and not _is_partitioned(table, constraint)),
         keys or None,

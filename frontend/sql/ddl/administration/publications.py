@@ -45,6 +45,7 @@ from storage.catalog.objects import (
     Table,
     is_temporary,
 )
+from storage.catalog.partitions import with_descendants
 
 
 class _Named(NamedTuple):
@@ -246,7 +247,7 @@ def _check_may_name(
 
 
 def _named(environment: DdlEnvironment, written: Sequence[ast.PublicationTable], *, with_filters: bool) -> list[_Named]:
-    """Return the distinct relations that the statement names.
+    """Return the distinct relations that the statement names, with the inheritance children that they now have.
 
     Raises:
         SqlError: 42710 if a relation is named twice and has a row filter or a column list.
@@ -258,13 +259,17 @@ def _named(environment: DdlEnvironment, written: Sequence[ast.PublicationTable],
             raise names.missing_relation(environment, node.relation)
         if isinstance(relation, Index):
             raise cannot_open_index(relation.name)
-        before = found.get(relation.oid)
-        if before is None:
-            found[relation.oid] = _Named(relation, node)
-        elif node.condition is not None or before.node.condition is not None:
-            raise SqlError("42710", f'conflicting or redundant WHERE clauses for table "{relation.name}"')
-        elif node.columns or before.node.columns:
-            raise SqlError("42710", f'conflicting or redundant column lists for table "{relation.name}"')
+        reached: Sequence[Relation | registry.VirtualRelation] = [relation]
+        if isinstance(relation, Table) and relation.children and not node.only and relation.oid not in found:
+            reached = with_descendants(environment.draft.catalog, relation)
+        for each in reached:
+            before = found.get(each.oid)
+            if before is None:
+                found[each.oid] = _Named(each, node)
+            elif node.condition is not None or before.node.condition is not None:
+                raise SqlError("42710", f'conflicting or redundant WHERE clauses for table "{each.name}"')
+            elif node.columns or before.node.columns:
+                raise SqlError("42710", f'conflicting or redundant column lists for table "{each.name}"')
     if not with_filters:
         return list(found.values())
     return [named._replace(filter=_filter_text(environment, named)) for named in found.values()]

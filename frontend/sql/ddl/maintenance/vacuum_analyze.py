@@ -20,7 +20,7 @@ from frontend.sql.system_catalog import registry
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.read_set import ReadSet
 from storage.catalog.objects import Index, Sequence, Table, View
-from storage.catalog.partitions import leaves
+from storage.catalog.partitions import leaves, with_descendants
 from storage.encoding import keys
 
 CHUNK_ROWS = 512
@@ -33,8 +33,11 @@ def vacuum(environment: DdlEnvironment, node: ast.Vacuum) -> Steps:
     flags = _checked_options(node)
     named = _targets(environment, node, tag)
     catalog = environment.draft.catalog
-    for table in {leaf.oid: leaf for each in named for leaf in leaves(catalog, each)}.values():
-        if flags.get("full") and any(column.dropped for column in table.columns):
+    own = {leaf.oid: leaf for each in named for leaf in leaves(catalog, each)}
+    # The planner has no statistics of a whole inheritance tree. It uses those of each child.
+    children = {child.oid: child for each in named if each.children for child in with_descendants(catalog, each)}
+    for table in (own | children).values():
+        if flags.get("full") and table.oid in own and any(column.dropped for column in table.columns):
             yield from _clear_dropped_columns(environment, environment.draft.catalog.table(table.oid))
         if node.analyze_only or flags["analyze"]:
             yield from _analyze(environment, environment.draft.catalog.table(table.oid))

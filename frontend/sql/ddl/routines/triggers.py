@@ -151,6 +151,8 @@ def _transition_tables(node: ast.CreateTrigger, relation: Table | View) -> dict[
             raise SqlError("0A000", f'"{relation.name}" is a partitioned table', detail=detail)
         if node.per_row and relation.parent:
             raise SqlError("0A000", "ROW triggers with transition tables are not supported on partitions")
+        if node.per_row and relation.inherits:
+            raise SqlError("0A000", "ROW triggers with transition tables are not supported on inheritance children")
         without, having = ("DELETE", "an INSERT") if side == "new" else ("INSERT", "a DELETE")
         several = "transition tables cannot be specified for triggers with"
         for wrong, sqlstate, message in (

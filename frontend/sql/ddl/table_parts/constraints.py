@@ -25,6 +25,7 @@ from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import indexes, table_rewrite
 from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     Column,
     Constraint,
@@ -52,13 +53,14 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
     table = environment.draft.catalog.table(table_oid)
     same = next((constraint for constraint in table.constraints if constraint.name == node.name), None)
     if same is not None:
-        check = node.expression if fresh and same.parent and node.kind == "check" else None
-        text = check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text
-        catalog = environment.draft.catalog
-        if text and meaning_in(catalog, table, text) == meaning_in(catalog, table, same.expression):
-            environment.context.notice("00000", f'merging constraint "{node.name}" with inherited definition')
-            return
-        raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')
+        if node.kind != "check" or node.expression is None or (same.is_local and not (fresh and same.parent)):
+            raise _exists(table, same)
+        text = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None).text
+        validated = fresh or not node.not_valid
+        added = msgspec.structs.replace(same, expression=text, no_inherit=node.no_inherit, validated=validated)
+        merge_check(environment, table, same, added)
+        environment.draft.put(with_replaced(table, msgspec.structs.replace(same, is_local=True)))
+        return
     match node.kind:
         case "primary key" | "unique":
             yield from _add_key(environment, table, node, fresh)
@@ -70,6 +72,31 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
             yield from _add_foreign_key(environment, table, node, fresh)
         case _:
             raise unsupported(f"{node.kind} constraint")
+
+
+def _exists(table: Table, constraint: Constraint) -> SqlError:
+    return SqlError("42710", f'constraint "{constraint.name}" for relation "{table.name}" already exists')
+
+
+def is_same_check(catalog: Catalog, table: Table, found: Constraint, check: Constraint) -> bool:
+    """Check whether a constraint of the table is a check that means the same as `check` does for the table's rows."""
+    meanings = [meaning_in(catalog, table, each.expression) for each in (found, check)]
+    return found.kind == "c" and meanings[0] == meanings[1]
+
+
+def merge_check(environment: DdlEnvironment, table: Table, found: Constraint, added: Constraint) -> None:
+    """Let a child's constraint serve as a new check of the same name. Raise 42710 or 42P17 if it cannot."""
+    if not is_same_check(environment.draft.catalog, table, found, added):
+        raise _exists(table, found)
+    for is_wrong, kind in (
+        (found.no_inherit, "non-inherited"),
+        (added.no_inherit, "inherited"),
+        (added.validated and not found.validated, "NOT VALID"),
+    ):
+        if is_wrong:
+            message = f'constraint "{found.name}" conflicts with {kind} constraint on relation "{table.name}"'
+            raise SqlError("42P17", message)
+    environment.context.notice("00000", f'merging constraint "{found.name}" with inherited definition')
 
 
 def with_constraint(table: Table, constraint: Constraint) -> Table:

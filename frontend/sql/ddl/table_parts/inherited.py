@@ -1,8 +1,10 @@
-"""What partitions inherit from their table: copies of its columns, indexes and constraints.
+"""What partitions and inheritance children get from a parent: copies of its columns, indexes and constraints.
 
 Each partition has its own copy of an index or constraint, whose `parent` field names the original. Row writers, index
 builds and `boreal verify` therefore treat a partition like any table. An equivalent index or constraint that the
 partition already has becomes the copy.
+
+An inheritance child gets only columns and checks. They can come from several parents, and so correspond by name.
 """
 
 from __future__ import annotations
@@ -14,18 +16,73 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import constraints, indexes, table_rewrite
+from frontend.sql.ddl.table_parts.columns import DefinedColumn
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Relation, Table
-from storage.catalog.partitions import column_numbers, partitions_of
+from storage.catalog.partitions import column_numbers, descends_from, partitions_of
 
 
 def column_copy(column: Column, number: int) -> Column:
-    """Return a partition's copy of a column. Identity, privileges, comments and planner settings are not inherited."""
+    """Return a child's copy of a column. Identity, privileges, comments and planner settings are not inherited."""
     return replace(
         column, number=number, identity="", sequence=0, missing=None, comment=None, acl=None, statistics_target=-1,
         options={},
     )  # fmt: skip
+
+
+def check_generation(above: Column, own: DefinedColumn) -> None:
+    """Raise 42611 unless a new child's definition of a column agrees with its parent's on whether it is generated."""
+    if own.column.generated and not above.generated:
+        raise SqlError(
+            "42611",
+            f'child column "{above.name}" specifies generation expression',
+            hint="A child table column cannot be generated unless its parent column is.",
+        )
+    has_default = own.default is not None or own.column.default is not None
+    if above.generated and (own.column.identity or (has_default and not own.column.generated)):
+        what = "identity" if own.column.identity else "default"
+        raise SqlError("42611", f'column "{above.name}" inherits from generated column but specifies {what}')
+
+
+def require_attachable(catalog: Catalog, parent: Table, child: Table) -> None:
+    """Raise 42P07 if `parent` is `child` or one of its descendants, or 0A000 if a trigger of `child` is in the way."""
+    if parent.oid == child.oid or descends_from(catalog, parent, child.oid):
+        detail = f'"{parent.name}" is already a child of "{child.name}".'
+        raise SqlError("42P07", "circular inheritance not allowed", detail=detail)
+    role, where = ("a partition", "on partitions")
+    if parent.partition_key is None:
+        role, where = ("an inheritance child", "in inheritance hierarchies")
+    for trigger in child.triggers:
+        if trigger.per_row and (trigger.old_table or trigger.new_table):
+            message = f'trigger "{trigger.name}" prevents table "{child.name}" from becoming {role}'
+            raise SqlError("0A000", message, detail=f"ROW triggers with transition tables are not supported {where}.")
+
+
+def require_columns_and_checks(catalog: Catalog, parent: Table, child: Table) -> None:
+    """Raise 42804, 42P21 or 42P17 unless an existing table has the columns and checks of its future parent."""
+    for wanted in [each for each in parent.columns if not each.dropped]:
+        column, found = f'column "{wanted.name}"', names.find_column(child, wanted.name)
+        if found is None:
+            raise SqlError("42804", f"child table is missing {column}")
+        require_same_type(wanted, child, found)
+        if wanted.not_null and not found.not_null:
+            raise SqlError("42804", f"{column} in child table must be marked NOT NULL")
+        if wanted.generated != found.generated:
+            raise SqlError("42804", f"{column} in child table must {'not ' * found.generated}be a generated column")
+    own = {each.name for each in child.constraints if each.kind == "c"}
+    for check in [each for each in parent.constraints if each.kind == "c" and not each.no_inherit]:
+        if check.name not in own:
+            raise SqlError("42804", f'child table is missing constraint "{check.name}"')
+        _equivalent_constraint(catalog, child, check)
+
+
+def require_same_type(wanted: Column, child: Table, found: Column) -> None:
+    """Raise 42804 or 42P21 unless a child's column has the type and collation of its parent's."""
+    if (found.type, found.typmod) != (wanted.type, wanted.typmod):
+        raise SqlError("42804", f'child table "{child.name}" has different type for column "{found.name}"')
+    if found.collation != wanted.collation:
+        raise SqlError("42P21", f'child table "{child.name}" has different collation for column "{found.name}"')
 
 
 def inherit_all(environment: DdlEnvironment, parent_oid: int, child_oid: int, *, fresh: bool) -> Work:
@@ -40,8 +97,11 @@ def inherit_all(environment: DdlEnvironment, parent_oid: int, child_oid: int, *,
 
 
 def to_partitions(environment: DdlEnvironment, oid: int, added: Index | Constraint) -> Work:
-    """Give every partition of the table with this OID a new index or constraint of that table."""
+    """Give every partition of the table with this OID a new index or constraint, and every child a new check."""
     parent = environment.draft.catalog.table(oid)
+    if isinstance(added, Constraint) and added.kind == "c" and not added.no_inherit:
+        for child in parent.children:
+            yield from _inherit_constraint(environment, parent, added, child, False)
     if isinstance(added, Constraint) and added.kind not in "cf":
         added = environment.draft.catalog.index(added.index)
     for partition in parent.partitions:
@@ -194,28 +254,36 @@ def _validate_if_complete(environment: DdlEnvironment, oid: int) -> None:
 # ── checks and foreign keys ─────────────────────────────────────────────────────────────────────────────────────────
 
 
+def constraint_copy(parent: Table, constraint: Constraint, child: Table) -> Constraint:
+    """Return a child's copy of a check or foreign key. It still needs an OID of its own."""
+    numbers = column_numbers(parent, child)
+    columns = [numbers[number] for number in constraint.columns]
+    return replace(
+        constraint,
+        columns=tuple(sorted(columns) if constraint.kind == "c" else columns),
+        on_delete_columns=tuple([numbers[number] for number in constraint.on_delete_columns]),
+        comment=None,
+        parent=constraint.oid if child.parent else 0,
+        is_local=bool(child.parent),
+    )
+
+
 def _inherit_constraint(
     environment: DdlEnvironment, parent: Table, constraint: Constraint, child_oid: int, fresh: bool
 ) -> Work:
     draft = environment.draft
     child = draft.catalog.table(child_oid)
-    numbers = column_numbers(parent, child)
-    columns = [numbers[number] for number in constraint.columns]
-    wanted = replace(
-        constraint,
-        columns=tuple(sorted(columns) if constraint.kind == "c" else columns),
-        on_delete_columns=tuple([numbers[number] for number in constraint.on_delete_columns]),
-        validated=constraint.validated or fresh,
-        comment=None,
-        parent=constraint.oid,
-    )
+    wanted = replace(constraint_copy(parent, constraint, child), validated=constraint.validated or fresh)
+    if child.inherits and (same := next((each for each in child.constraints if each.name == wanted.name), None)):
+        constraints.merge_check(environment, child, same, wanted)
+        return
     found = _equivalent_constraint(draft.catalog, child, wanted)
     if found is not None:
         draft.put(constraints.with_replaced(child, replace(found, parent=constraint.oid)))
         return
     name = wanted.name
     if any(each.name == name for each in child.constraints):
-        addition = names.index_name_addition(child.columns[number - 1].name for number in columns)
+        addition = names.index_name_addition(child.columns[number - 1].name for number in wanted.columns)
         name = constraints.choose_name(environment, child, addition, "fkey")
     copy = replace(wanted, oid=draft.new_oid(child_oid), name=name)
     draft.put(constraints.with_constraint(child, copy))
@@ -239,7 +307,7 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
                 return found
         elif found.name == wanted.name:
             conflict = f'constraint "{found.name}" conflicts with %s constraint on child table "{child.name}"'
-            if meaning_in(catalog, child, found.expression) != meaning_in(catalog, child, wanted.expression):
+            if not constraints.is_same_check(catalog, child, found, wanted):
                 message = f'child table "{child.name}" has different definition for check constraint "{found.name}"'
                 raise SqlError("42804", message)
             if found.no_inherit or (wanted.validated and not found.validated):

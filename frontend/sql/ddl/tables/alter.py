@@ -24,7 +24,7 @@ from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import constraints, index_jobs, table_rewrite
 from frontend.sql.ddl.table_parts.sequences import linked_error
-from frontend.sql.ddl.tables import alter_columns, alter_partitioned, partitions, policies, storage_options
+from frontend.sql.ddl.tables import alter_columns, alter_partitioned, inheritance, partitions, policies, storage_options
 from frontend.sql.ddl.tables.views import put_view
 from frontend.sql.parser import ast
 from frontend.types import oids
@@ -39,7 +39,7 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
-from storage.catalog.partitions import subtree
+from storage.catalog.partitions import sole_copies, subtree
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
@@ -130,9 +130,9 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
             yield from alter_columns.alter_types(environment, before.table(oid), of_types)
 
     for action in sorted(node.actions, key=lambda action: _PASS.get(action.kind, 6)):
-        if isinstance(found, Table) and (found.parent or found.partition_key):
-            if node.asynchronous and found.partition_key:
-                raise unsupported("ALTER TABLE ASYNC on a partitioned table")
+        if isinstance(found, Table) and (found.parent or found.partition_key or found.inherits or found.children):
+            if node.asynchronous and (found.partition_key or found.children):
+                raise unsupported("ALTER TABLE ASYNC on a partitioned table or an inheritance parent")
             yield from alter_partitioned.run(environment, found.oid, action, apply, only=node.only)
         else:
             yield from apply(found.oid, action)
@@ -187,7 +187,9 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
         )
         return
     tables = subtree(environment.draft.catalog, table)
-    Removal(environment, cascade=action.cascade).run(DropTarget("constraint", oid, found.oid))
+    inherited = sole_copies(environment.draft.catalog, table, found)
+    copies = [DropTarget("constraint", child.oid, copy.oid) for child, copy in inherited]
+    Removal(environment, cascade=action.cascade).run(DropTarget("constraint", oid, found.oid), *copies)
     for before in tables:
         yield from table_rewrite.release_row_key(environment, before)
 
@@ -296,6 +298,7 @@ def _set_options(environment: DdlEnvironment, oid: int, action: Action) -> None:
 
 _HANDLERS: dict[str, Handler] = {
     **alter_columns.HANDLERS,
+    **inheritance.HANDLERS,
     **partitions.HANDLERS,
     **policies.HANDLERS,
     **storage_options.HANDLERS,

@@ -40,6 +40,7 @@ from frontend.sql.system_catalog.publications import identity_index, needed_colu
 from frontend.types import oids
 from frontend.types.representations import checked_value
 from storage.catalog.objects import AnyView, CatalogObject, Column, Constraint, Index, Routine, Sequence, Table, View
+from storage.catalog.partitions import sole_copies
 from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
@@ -141,8 +142,11 @@ def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
             environment, "42703", f'column "{name}" of relation "{table.name}" does not exist', skips=action.if_exists
         )
         return
-    Removal(environment, cascade=action.cascade).run(DropTarget("column", oid, column.number))
-    yield from table_rewrite.release_row_key(environment, table)
+    dropped = [(table, column), *sole_copies(environment.draft.catalog, table, column)]
+    targets = [DropTarget("column", owner.oid, each.number) for owner, each in dropped]
+    Removal(environment, cascade=action.cascade).run(*targets)
+    for owner, _ in dropped:
+        yield from table_rewrite.release_row_key(environment, owner)
 
 
 # ── defaults and identity ───────────────────────────────────────────────────────────────────────────────────────────
@@ -405,7 +409,7 @@ def _with_type(
             assert isinstance(sequence, Sequence)
             new_type = ast.SequenceOption(name="as", value=action.type)
             draft.put(altered(environment, sequence, [new_type]))
-    return column, msgspec.structs.replace(target, default=default, missing=None, statistics_target=-1), bound
+    return column, msgspec.structs.replace(target, default=default, missing=None), bound
 
 
 def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Column) -> None:

@@ -29,7 +29,7 @@ from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan.logical import WriteTarget
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
-from storage.catalog.objects import Column, Index, MaterializedView, PartitionKey, Table, is_temporary
+from storage.catalog.objects import Index, MaterializedView, PartitionKey, Table, is_temporary
 from storage.catalog.partitions import ancestors, column_numbers, leaves, references_to, subtree
 
 _VIOLATED = 'partition constraint of relation "{}" is violated by some row'
@@ -67,14 +67,7 @@ def inherited_columns(
         defined = define_column(
             environment, child, options.get(own.name, ast.ColumnDefinition(own.name, None)), number, plain
         )
-        if defined.column.generated and not own.generated:
-            raise SqlError(
-                "42611",
-                f'child column "{own.name}" specifies generation expression',
-                hint="A child table column cannot be generated unless its parent column is.",
-            )
-        if own.generated and defined.default is not None and not defined.column.generated:
-            raise SqlError("42611", f'column "{own.name}" inherits from generated column but specifies default')
+        inherited.check_generation(own, defined)
         found.append(defined._replace(column=replace(own, not_null=own.not_null or defined.column.not_null)))
     return found
 
@@ -169,9 +162,9 @@ def _attach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
     names.require_no_pending(environment, child, "ALTER TABLE")
     if child.parent:
         raise SqlError("42809", f'"{child.name}" is already a partition')
-    if any(table.oid == oid for table in subtree(catalog, child)):
-        detail = f'"{parent.name}" is already a child of "{child.name}".'
-        raise SqlError("42P07", "circular inheritance not allowed", detail=detail)
+    if child.inherits or child.children:
+        raise SqlError("42809", f"cannot attach inheritance {'child' if child.inherits else 'parent'} as partition")
+    inherited.require_attachable(catalog, parent, child)
     _check_persistence(parent, child, "attach")
     numbers = column_numbers(parent, child)
     for column in child.columns:
@@ -181,36 +174,9 @@ def _attach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
                 f'table "{child.name}" contains column "{column.name}" not found in parent "{parent.name}"',
                 detail="The new partition may contain only the columns present in parent.",
             )
-    for column in parent.columns:
-        if not column.dropped:
-            _check_column(column, child, names.find_column(child, column.name))
-    for constraint in parent.constraints:
-        if constraint.kind == "c" and not any(
-            each.name == constraint.name and each.kind == "c" for each in child.constraints
-        ):
-            raise SqlError("42804", f'child table is missing constraint "{constraint.name}"')
-    for trigger in child.triggers:
-        if trigger.per_row and (trigger.old_table or trigger.new_table):
-            message = f'trigger "{trigger.name}" prevents table "{child.name}" from becoming a partition'
-            raise SqlError(
-                "0A000", message, detail="ROW triggers with transition tables are not supported on partitions."
-            )
+    inherited.require_columns_and_checks(catalog, parent, child)
     assert action.bound is not None
     yield from attach(environment, oid, child.oid, action.bound, fresh=False)
-
-
-def _check_column(wanted: Column, child: Table, found: Column | None) -> None:
-    column = f'column "{wanted.name}"'
-    if found is None:
-        raise SqlError("42804", f"child table is missing {column}")
-    if (found.type, found.typmod) != (wanted.type, wanted.typmod):
-        raise SqlError("42804", f'child table "{child.name}" has different type for {column}')
-    if found.collation != wanted.collation:
-        raise SqlError("42P21", f'child table "{child.name}" has different collation for {column}')
-    if wanted.not_null and not found.not_null:
-        raise SqlError("42804", f"{column} in child table must be marked NOT NULL")
-    if wanted.generated != found.generated:
-        raise SqlError("42804", f"{column} in child table must {'not ' * found.generated}be a generated column")
 
 
 def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction) -> Work:

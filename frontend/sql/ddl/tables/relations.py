@@ -12,11 +12,12 @@ from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.stored.attributes import with_column
 from frontend.sql.ddl.table_parts.constraints import with_replaced
 from frontend.sql.ddl.table_parts.sequences import is_identity, linked_error
+from frontend.sql.ddl.tables.alter_partitioned import require_one_origin
 from frontend.sql.ddl.types import composites
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import CatalogObject, Index, Relation, Sequence, Table, View, is_temporary
-from storage.catalog.partitions import subtree
+from storage.catalog.partitions import inheritable_check, with_descendants
 
 
 @implements("table", "view", "materialized view", "index", "sequence")
@@ -146,14 +147,14 @@ class _Columns(ObjectKind):
         column = names.find_column(found, old)
         if column is None:
             raise SqlError("42703", f'column "{old}" does not exist')
-        if names.find_column(found, node.new_name) is not None:
-            raise SqlError("42701", f'column "{node.new_name}" of relation "{found.name}" already exists')
-        if isinstance(found, Table) and found.parent:
-            raise SqlError("42P16", f'cannot rename inherited column "{old}"')
-        if isinstance(found, Table) and found.partitions and node.only:
-            raise SqlError("42P16", f'inherited column "{old}" must be renamed in child tables too')
-        for relation in subtree(environment.draft.catalog, found) if isinstance(found, Table) else [found]:
+        if isinstance(found, Table):
+            if (found.partitions or found.children) and node.only:
+                raise SqlError("42P16", f'inherited column "{old}" must be renamed in child tables too')
+            require_one_origin(environment, found, old, 'cannot rename inherited column "{}"', is_check=False)
+        for relation in with_descendants(environment.draft.catalog, found) if isinstance(found, Table) else [found]:
             names.require_owner(environment, relation)
+            if names.find_column(relation, node.new_name) is not None:
+                raise SqlError("42701", f'column "{node.new_name}" of relation "{relation.name}" already exists')
             column = names.require_column(relation, old)
             environment.draft.put(with_column(relation, msgspec.structs.replace(column, name=node.new_name)))
 
@@ -192,9 +193,10 @@ class _Constraints(ObjectKind):
         if triggers.change_constraint(environment, found, old, name=node.new_name):
             return
         changes: dict[int, CatalogObject] = {found.oid: _with_constraint_name(found, constraint.oid, node.new_name)}
-        if constraint.kind == "c" and constraint.parent:
-            raise SqlError("42P16", f'cannot rename inherited constraint "{old}"')
-        for child in subtree(environment.draft.catalog, found)[1:] if constraint.kind == "c" else ():
+        is_inheritable = inheritable_check(found, old) is not None
+        if is_inheritable:
+            require_one_origin(environment, found, old, 'cannot rename inherited constraint "{}"', is_check=True)
+        for child in with_descendants(environment.draft.catalog, found)[1:] if is_inheritable else ():
             if node.only:
                 raise SqlError("42P16", f'inherited constraint "{old}" must be renamed in child tables too')
             names.require_owner(environment, child)

@@ -1,4 +1,4 @@
-"""CREATE TABLE, from column definitions, LIKE, PARTITION OF, or AS query.
+"""CREATE TABLE, from column definitions, LIKE, INHERITS, PARTITION OF, or AS query.
 
 The table is put into the draft without constraints as soon as its columns are known. Each constraint is then added by
 the same function that ALTER TABLE uses. Expressions are bound after all columns exist.
@@ -30,12 +30,13 @@ from frontend.sql.ddl.table_parts.columns import (
 )
 from frontend.sql.ddl.table_parts.sequences import owned_sequence
 from frontend.sql.ddl.table_parts.table_rewrite import RowSink
-from frontend.sql.ddl.tables import partitions
+from frontend.sql.ddl.tables import inheritance, partitions
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.collations import with_version
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
+from storage.catalog.partitions import inheritable_check
 
 
 @executes(ast.CreateTable)
@@ -76,8 +77,6 @@ def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
 def _refuse(node: ast.CreateTable) -> None:
     if node.inherits and node.partition_by is not None:
         raise SqlError("42P17", "cannot create partitioned table as inheritance child")
-    if node.inherits:
-        raise unsupported("table inheritance")
     if node.partition_by is not None and node.query is not None:
         raise SqlError("42601", 'syntax error at or near "AS"')
     if node.partition_by is not None and node.options:
@@ -124,6 +123,13 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
         else:
             wanted.append(element)
     _check_columns(defined)
+    if parents := inheritance.parents_of_new(environment, node.inherits, table):
+        written, defined = defined, inheritance.merged_columns(environment, parents, defined)
+        _check_columns(defined)
+        draft.put(*[item.sequence for item in defined if item.sequence is not None])
+        numbers = {item.column.name: item.column.number for item in defined}
+        for _, _, mapping in likes:
+            mapping.update({theirs: numbers[written[mine - 1].column.name] for theirs, mine in mapping.items()})
     keys = sum(1 for item in wanted if item.kind == "primary key") + sum(
         "indexes" in like.including and isinstance(source, Table) and source.primary_key is not None
         for like, source, _ in likes
@@ -139,6 +145,9 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     draft.put(msgspec.structs.replace(table, partition_key=key))
     if parent is not None and node.partition_bound is not None:
         yield from partitions.attach(environment, parent.oid, table.oid, node.partition_bound, fresh=True)
+    for each in parents:
+        inheritance.link(environment, each.oid, table.oid)
+    inheritance.inherit_checks(environment, parents, table.oid)
     references = [
         item for item in wanted if item.kind == "foreign key"
     ]  # Added last: a foreign key may reference this table by a key that LIKE copies.
@@ -252,8 +261,14 @@ def _like_constraints(
                 columns=tuple(mapping[number] for number in constraint.columns),
                 comment=constraint.comment if with_comments else None,
                 parent=0,
+                is_local=True,
             )
-            draft.put(constraints.with_constraint(draft.catalog.table(table_oid), copied))
+            table = draft.catalog.table(table_oid)
+            if (same := inheritable_check(table, copied.name)) is not None and not same.is_local:
+                constraints.merge_check(environment, table, same, copied)
+                draft.put(constraints.with_replaced(table, msgspec.structs.replace(same, is_local=True)))
+            else:
+                draft.put(constraints.with_constraint(table, copied))
     for kind in [kind for kind in KINDS.values() if kind.keyword in node.including]:
         kind.copy_like(environment, source.oid, draft.catalog.table(table_oid), mapping, with_comments=with_comments)
     if "indexes" in node.including:

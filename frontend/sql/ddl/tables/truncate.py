@@ -17,7 +17,7 @@ from frontend.sql.ddl.table_parts.sequences import restarted
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table
-from storage.catalog.partitions import ancestors, subtree
+from storage.catalog.partitions import ancestors, with_descendants
 
 
 @executes(ast.Truncate)
@@ -34,7 +34,7 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
                 "cannot truncate only a partitioned table",
                 hint="Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly.",
             )
-        chosen.update({each.oid: each for each in subtree(catalog, table)})
+        chosen.update({each.oid: each for each in ([table] if target.only else with_descendants(catalog, table))})
     waiting = list(chosen.values())
     while waiting:
         table = waiting.pop(0)

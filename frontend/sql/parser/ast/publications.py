@@ -13,6 +13,7 @@ class PublicationTable(Node):
     relation: RelationName
     columns: list[str] = []
     condition: Expression | None = None
+    only: bool = False
 
 
 class CreatePublication(Statement):

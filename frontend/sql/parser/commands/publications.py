@@ -72,7 +72,8 @@ def _parse_publication_item(parser: Parser) -> _Item:
         relation = ast.RelationName(parser.name())
         return _Item(kind, ast.PublicationTable(relation, position=position), True, position)
     start = parser.index
-    table = ast.PublicationTable(parser.table_item_bare().relation, position=position)
+    item = parser.table_item_bare()
+    table = ast.PublicationTable(item.relation, only=item.only, position=position)
     plain = parser.index == start + 1
     if parser.type == "(":
         table.columns = parser.names_in_parentheses()
