@@ -84,7 +84,7 @@ def export_tables(client: Client, names: Sequence[str], target: Target) -> Itera
         settings = {"temp_directory": directory, "memory_limit": "1GB", "autoinstall_known_extensions": False}
         with duckdb.connect(config=settings) as database:  # type: ignore[arg-type]
             for table, (_, _, has_children) in zip(tables, found, strict=True):
-                _Writer(database, Path(directory), target, table).copy(client, is_only=has_children)
+                _Writer(database, Path(directory), target, table).copy(client, is_only=has_children == "t")
                 yield table
         manifest = Path(directory, MANIFEST_NAME)
         manifest.write_bytes(msgspec.json.format(msgspec.json.encode({"snapshot": int(snapshot), "tables": tables})))

@@ -20,6 +20,7 @@ NEW = (
     "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1",
     "CREATE TRIGGER same BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
     "CREATE TABLE parted (a int) PARTITION BY LIST (a)",
+    "CREATE TABLE heir () INHERITS (t)",
     'CREATE INDEX ON t (b COLLATE "en-x-icu")',
     'ALTER TABLE t ADD folded text COLLATE "C.utf8"',
     "CREATE INDEX ON t USING brin (a)",

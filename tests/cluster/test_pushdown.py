@@ -72,6 +72,11 @@ def odd_tables() -> str:
         CREATE TABLE parted2 (n numeric, g int, id int);
         ALTER TABLE parted ATTACH PARTITION parted2 DEFAULT;
         INSERT INTO parted SELECT id, g, late * 0.5 FROM odd;
+        CREATE TABLE forebear (id int PRIMARY KEY, g int);
+        CREATE TABLE heir (n numeric, g int, id int NOT NULL);
+        ALTER TABLE heir INHERIT forebear;
+        INSERT INTO forebear SELECT id, g FROM odd;
+        INSERT INTO heir SELECT n, g, id FROM parted;
         CREATE ROLE pushdown_tenant;
         CREATE TABLE secret (id int PRIMARY KEY, tenant int, pin int, note text);
         INSERT INTO secret SELECT i, i % 3, CASE i % 3 WHEN 0 THEN 42 ELSE i % 10 END, 'n' || i FROM odd o (i);
@@ -79,7 +84,7 @@ def odd_tables() -> str:
         ALTER TABLE secret ENABLE ROW LEVEL SECURITY;
         CREATE POLICY own ON secret USING (tenant = current_setting('app.tenant')::int);
         CREATE SEQUENCE calls;
-        ANALYZE odd, parted, secret
+        ANALYZE odd, parted, forebear, secret
     """
 
 
@@ -197,6 +202,7 @@ MERGED = [
     "SELECT i, (SELECT count(*) FROM odd WHERE late < i) FROM generate_series(0, 6) i",
     "SELECT DISTINCT g, late FROM odd WHERE part < 5",
     "SELECT g, count(*), avg(n), max(id) FROM parted WHERE n > 1 GROUP BY g",
+    "SELECT g, count(*), max(id) FROM forebear WHERE id > 5 GROUP BY g",
     "SELECT count(*) FROM parted WHERE id + g > 5 AND g < 2",
 ]
 
@@ -236,6 +242,7 @@ def test_queries(cluster: ScaleOut, postgres: Connection, mode: str) -> None:
         if mode == "own writes":
             for connection in (gateway, postgres):
                 connection.execute("UPDATE odd SET late = 3, g = 1 WHERE part = 4; DELETE FROM parted WHERE n = 2")
+                connection.execute("UPDATE forebear SET g = 9 WHERE id % 50 = 0")
         for sql in (*MERGED, *FILTERED, *UNCHANGED):
             assert sorted(texts(gateway, sql), key=repr) == sorted(texts(postgres, sql), key=repr), sql[:200]
         postgres.execute("ROLLBACK TO s")

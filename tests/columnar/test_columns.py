@@ -335,6 +335,18 @@ def test_columns_are_built_when_they_pay_and_end_with_the_node() -> None:
         wait_until(lambda: not Path(f"/proc/{process}/maps").exists() or not Path(f"/proc/{process}/maps").read_text())
 
 
+def test_a_table_that_gains_a_child_includes_its_rows(server: Server) -> None:
+    query = "select count(*), sum(n) from forebear"
+    with closing(Session(server.dsn)) as session:
+        session.execute("create table forebear (n int); insert into forebear values (1), (2)")
+        assert on_columns(session, query) == [(2, 3)]
+        session.execute("create table heir (s text, n int); insert into heir values ('', 10)")
+        session.execute("alter table heir inherit forebear")
+        assert on_columns(session, query) == [(3, 13)]
+        assert on_columns(session, query.replace("from", "from only")) == [(2, 3)]
+        session.execute("drop table forebear cascade")
+
+
 def saved_files(server: Server) -> list[Path]:
     """Return the Parquet files whose descriptions have been written."""
     files = (server.data / "columns").glob("*.parquet")

@@ -113,6 +113,14 @@ def test_an_export_is_complete_or_fails(server: Server, tmp_path: Path) -> None:
     assert not (tmp_path / "export.json").exists()
 
 
+def test_a_child_table_is_not_exported_with_its_parent(server: Server, tmp_path: Path) -> None:
+    with server.connect() as connection:
+        connection.execute("create table heir () inherits (empty); insert into heir values (1)")
+        output = export(server, tmp_path, "-t", "empty", "-t", "heir").output
+        connection.execute("drop table heir")
+    assert output == "public.empty: 0 rows\npublic.heir: 1 row\n"
+
+
 @soak
 @pytest.mark.timeout(300)
 def test_export_to_a_bucket(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:

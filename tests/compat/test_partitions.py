@@ -6,6 +6,7 @@ The comparison leaves out what identifies a server (OIDs, LSNs, times) and the o
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -39,14 +40,19 @@ CHANGES = (
 PUBLICATIONS = ("by_leaf", "by_root", "by_middle", "by_leaf,by_root")
 
 
-def published(connection: psycopg.Connection[Any]) -> dict[str, list[Any]]:
-    connection.execute(SETUP)
+def published(
+    connection: psycopg.Connection[Any],
+    setup: str = SETUP,
+    statements: Sequence[str] = CHANGES,
+    publications: Sequence[str] = PUBLICATIONS,
+) -> dict[str, list[Any]]:
+    connection.execute(setup.encode())
     connection.execute("SELECT pg_create_logical_replication_slot('streamed', 'pgoutput')")
-    for statement in CHANGES:
+    for statement in statements:
         connection.execute(statement.encode())
     listed = "SELECT pubname, tablename, attnames::text FROM pg_publication_tables WHERE schemaname = 'streamed'"
     found: dict[str, list[Any]] = {"tables": sorted(connection.execute(listed).fetchall())}
-    for names in PUBLICATIONS:
+    for names in publications:
         query = (
             "SELECT data FROM pg_logical_slot_peek_binary_changes("
             "'streamed', NULL, NULL, 'proto_version', '1', 'publication_names', %s::text)"
@@ -62,7 +68,7 @@ def published(connection: psycopg.Connection[Any]) -> dict[str, list[Any]]:
                 changes += [(b"T", tables[data[place : place + 4]]) for place in range(6, len(data), 4)]
         found[names] = sorted(changes)
     connection.execute("SELECT pg_drop_replication_slot('streamed')")
-    connection.execute("DROP PUBLICATION by_leaf, by_root, by_middle; DROP SCHEMA streamed CASCADE")
+    connection.execute(f"DROP PUBLICATION {', '.join(publications[:3])}; DROP SCHEMA streamed CASCADE".encode())
     return found
 
 

@@ -117,6 +117,25 @@ COMMENT ON TRIGGER named ON kind IS 'does nothing';
 """
 
 
+INHERITANCE = """
+CREATE SCHEMA heirs;
+SET search_path = heirs;
+CREATE TABLE action (
+    id serial PRIMARY KEY, name text NOT NULL DEFAULT 'x' CHECK (name <> ''), n int CHECK (n > 0) NO INHERIT,
+    twice int GENERATED ALWAYS AS (n * 2) STORED
+);
+CREATE TABLE dated (day date DEFAULT '2026-01-01', n int);
+CREATE TABLE link (url text, name text DEFAULT 'link', PRIMARY KEY (id)) INHERITS (action, dated);
+CREATE TABLE page (CONSTRAINT action_name_check CHECK (name <> '')) INHERITS (link);
+CREATE TABLE joined (n int NOT NULL, day date);
+ALTER TABLE joined INHERIT dated;
+ALTER TABLE ONLY page ALTER day DROP DEFAULT, ALTER url SET NOT NULL;
+ALTER TABLE dated ADD CHECK (day > '2000-01-01') NOT VALID, ADD late int;
+CREATE VIEW own AS SELECT a.id, l.url FROM ONLY action a, link l;
+INSERT INTO action (n) VALUES (1);
+INSERT INTO page (n, url) VALUES (-1, 'u');
+"""
+
 PARTITIONS = """
 CREATE SCHEMA parted;
 SET search_path = parted;
@@ -219,7 +238,9 @@ def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
 
 
 @pytest.mark.parametrize(
-    ("schema", "statements"), [("parted", PARTITIONS), ("coded", ROUTINES)], ids=["partitions", "routines"]
+    ("schema", "statements"),
+    [("parted", PARTITIONS), ("heirs", INHERITANCE), ("coded", ROUTINES)],
+    ids=["partitions", "inheritance", "routines"],
 )
 def test_created_or_restored(boreal: Server, oracle: Oracle, schema: str, statements: str) -> None:
     """The dump is the same whether Boreal has run the original statements, or has restored PostgreSQL's dump."""

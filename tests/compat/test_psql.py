@@ -46,6 +46,8 @@ CREATE TABLE purchase (
 CREATE TABLE visit (day date PRIMARY KEY, customer bigint REFERENCES customer) PARTITION BY RANGE (day);
 CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
 CREATE TABLE visit_new PARTITION OF visit DEFAULT;
+CREATE TABLE call (day date NOT NULL CHECK (day > '2020-01-01'));
+CREATE TABLE callback (reason text) INHERITS (call);
 CREATE STATISTICS visit_both (ndistinct) ON day, customer FROM visit;
 CREATE TABLE stay (days daterange, EXCLUDE USING gist (days WITH &&));
 CREATE INDEX purchase_placed ON purchase (placed DESC NULLS LAST, total);
@@ -142,6 +144,7 @@ DESCRIPTIONS = [
     r"\dT", r"\dC", r"\dd", r"\dD", r"\db", r"\dc", r"\dE", r"\dm", r"\dO C", r"\des", r"\dew",
     r"\det", r"\deu", r"\dy", r"\dRp", r"\dRs", r"\dX", r"\drds", r"\ddp", r"\dA", r"\dAc btree int4", r"\sv recent",
     r"\dP", r"\drg psql*", r"\d+ visit", r"\d+ visit_old", r"\d visit_new", r"\d+ visit_pkey", r"\d stay",
+    r"\d call", r"\d+ call", r"\d+ callback",
     r"\df+ psql.*", r"\da psql.*", r"\sf spent", r"\sf+ settle(int)",
     "SELECT routine_name, routine_type, data_type, routine_body, is_null_call, security_type, ordinal_position, "
     "parameter_name, parameter_mode, p.udt_name, parameter_default FROM information_schema.routines JOIN "

@@ -93,7 +93,7 @@ REFUSED: dict[str, list[str]] = {
         "SELECT pg_read_file('x')",
         "SELECT pg_ls_dir('.')",
     ],
-    "Table inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
+    "Temporary tables that inherit from permanent ones": ["CREATE TEMP TABLE i () INHERITS (page_t)"],
     "User-defined base types, and direct calls of input and output functions such as `tsvectorout`": [
         "CREATE TYPE b (INPUT = f, OUTPUT = g)",
         "SELECT tsvectorout('a')",

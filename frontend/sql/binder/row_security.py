@@ -23,7 +23,7 @@ from frontend.access.privileges import Principal, is_secured
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
-from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
+from frontend.sql.binder.scopes import NamespaceItem, RowSource, ScopeColumn
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import by_number
 from frontend.sql.plan import logical
@@ -180,14 +180,18 @@ def policy_condition(source: TableSource) -> logical.Expression | None:
 
 
 class _RowChecks:
-    """Collects the policy checks for the rows of one table."""
+    """Collects the policy checks for the rows of one table. Unless `is_insert`, they can be in its children."""
 
-    def __init__(self, query: Query, table: Table, principal: Principal, row_ids: tuple[int, ...]) -> None:
+    def __init__(
+        self, query: Query, table: Table, principal: Principal, row_ids: tuple[int, ...], is_insert: bool = False
+    ) -> None:
         self.query = query
         self.table = table
         self.principal = principal
         then = query.binding.catalog.table(table.oid)
         self.item = row_namespace(query, then.name, then.columns, by_number(then, row_ids), None, then)
+        if then.children and not is_insert and isinstance(self.item.source, RowSource):
+            self.item.source.is_partitioned = True
         self.found: list[logical.PolicyCheck] = []
 
     def add(self, command: str, *, using: bool = False, exists: bool = False) -> None:
@@ -228,7 +232,7 @@ def row_checks(
     found = _secured(query.binding, privileges)
     if found is None:
         return ()
-    checks = _RowChecks(query, *found, row_ids)
+    checks = _RowChecks(query, *found, row_ids, command == "a")
     with _acting(query.binding, privileges.acting_role):
         checks.add(command)
         if "r" in privileges.needed():

@@ -317,14 +317,15 @@ class RowSource(Source):
 
     Attributes:
         xmax: In INSERT … RETURNING, the column that identifies the rows that ON CONFLICT updated.
+        is_partitioned: The row can be in a partition or child of the table, so that tableoid is not a constant.
     """
 
     xmax: logical.Column | None = None
 
     def __init__(self, query: Query, alias: str, columns: Sequence[Column], table: Table | None = None) -> None:
         super().__init__(query, alias)
-        self.table = table
         self.table_oid = 0 if table is None else table.oid
+        self.is_partitioned = table is not None and table.partition_key is not None
         self.row_type = oids.RECORD if table is None or not table.type else table.type
         self.relation_name = None if table is None else table.name
         self.by_number = {column.number: column for column in columns}
@@ -537,8 +538,7 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         if item.source.query.kind in ("CHECK", "GENERATED AS"):  # A copy or a dump would keep this table's OID.
             raise unsupported("tableoid in a CHECK constraint or a generated column", position=position)
-        table = item.source.table
-        if table is not None and (table.partition_key or (table.children and item.source.query.kind == "POLICY")):
+        if item.source.is_partitioned:
             raise not_written_yet(name, position)
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)
     if isinstance(item.source, RowSource) and item.source.privileges is not None:

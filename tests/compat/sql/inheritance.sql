@@ -186,6 +186,12 @@ SELECT * FROM hidden;
 UPDATE shown SET v = upper(v) RETURNING *;
 UPDATE shown SET k = 6 WHERE k = 3;
 UPDATE shown SET v = 'bad' WHERE k = 3;
+RESET ROLE;
+CREATE POLICY own ON shown AS RESTRICTIVE FOR DELETE USING (tableoid = 'shown'::regclass);
+CREATE POLICY own_updated ON shown AS RESTRICTIVE FOR UPDATE USING (true) WITH CHECK (tableoid = 'shown'::regclass);
+SET ROLE heir;
+DELETE FROM shown RETURNING *;
+UPDATE shown SET v = 'x'; -- diverges: the table of a new row is not known to its policies
 CREATE TABLE mine () INHERITS (shown);
 CREATE TABLE mine (k int, v text);
 ALTER TABLE mine INHERIT shown;
