@@ -115,10 +115,10 @@ def test_an_export_is_complete_or_fails(server: Server, tmp_path: Path) -> None:
 
 def test_a_child_table_is_not_exported_with_its_parent(server: Server, tmp_path: Path) -> None:
     with server.connect() as connection:
-        connection.execute("create table heir () inherits (empty); insert into heir values (1)")
+        connection.execute("create table heir () inherits (empty); insert into heir values (1), (2)")
         output = export(server, tmp_path, "-t", "empty", "-t", "heir").output
         connection.execute("drop table heir")
-    assert output == "public.empty: 0 rows\npublic.heir: 1 row\n"
+    assert output == "public.empty: 0 rows\npublic.heir: 2 rows\n"
 
 
 @soak

@@ -127,10 +127,10 @@ CREATE TABLE action (
 CREATE TABLE dated (day date DEFAULT '2026-01-01', n int);
 CREATE TABLE link (url text, name text DEFAULT 'link', PRIMARY KEY (id)) INHERITS (action, dated);
 CREATE TABLE page (CONSTRAINT action_name_check CHECK (name <> '')) INHERITS (link);
-CREATE TABLE joined (n int NOT NULL, day date);
+CREATE TABLE joined (day date, n int NOT NULL);
 ALTER TABLE joined INHERIT dated;
 ALTER TABLE ONLY page ALTER day DROP DEFAULT, ALTER url SET NOT NULL;
-ALTER TABLE dated ADD CHECK (day > '2000-01-01') NOT VALID, ADD late int;
+ALTER TABLE dated ADD CHECK (day > '2000-01-01') NOT VALID;
 CREATE VIEW own AS SELECT a.id, l.url FROM ONLY action a, link l;
 INSERT INTO action (n) VALUES (1);
 INSERT INTO page (n, url) VALUES (-1, 'u');

@@ -515,8 +515,6 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
         target.written.require_columns(names, lambda privileges: privileges.updated)
     key = source.use(logical.ROW_KEY)
     row = source.use(logical.WHOLE_ROW)
-    if target.table.children:  # for RETURNING
-        source.use(logical.TABLEOID)
     source.close()
     source.written_xmax = logical.Constant(type=oids.XID, value=0)  # the new row version has not been deleted
     partition_id = partition_column(query, target.table, source)

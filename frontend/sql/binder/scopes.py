@@ -116,6 +116,8 @@ class TableSource(Source):
 
     def close(self) -> None:
         """Limit the scan's output to the attributes used so far."""
+        if self.table.children:  # RETURNING and policies are bound later, and must not take it for a constant.
+            self.use(logical.TABLEOID)
         self._scanned = tuple(sorted(self._columns))
 
     def system_ids(self) -> dict[str, int]:

@@ -84,6 +84,8 @@ MERGE INTO ONLY thing t USING (VALUES (21)) s (id) ON t.id = s.id WHEN MATCHED T
 SELECT tableoid::regclass::text, * FROM thing ORDER BY 1, 2;
 SELECT * FROM link ORDER BY id;
 CREATE VIEW large AS SELECT id, size FROM thing WHERE size > 5 WITH CHECK OPTION;
+CREATE FUNCTION grown() RETURNS oid BEGIN ATOMIC DELETE FROM thing WHERE id < 0; UPDATE thing SET size = size + 1 WHERE id = 30 RETURNING tableoid; END;
+SELECT grown()::regclass::text;
 CREATE VIEW own AS SELECT id, size FROM ONLY thing;
 SELECT pg_get_viewdef('own');
 UPDATE large SET size = size + 1;
@@ -191,7 +193,8 @@ CREATE POLICY own ON shown AS RESTRICTIVE FOR DELETE USING (tableoid = 'shown'::
 CREATE POLICY own_updated ON shown AS RESTRICTIVE FOR UPDATE USING (true) WITH CHECK (tableoid = 'shown'::regclass);
 SET ROLE heir;
 DELETE FROM shown RETURNING *;
-UPDATE shown SET v = 'x'; -- diverges: the table of a new row is not known to its policies
+-- diverges: the table of an updated row is not known to its policies
+UPDATE shown SET v = 'x';
 CREATE TABLE mine () INHERITS (shown);
 CREATE TABLE mine (k int, v text);
 ALTER TABLE mine INHERIT shown;

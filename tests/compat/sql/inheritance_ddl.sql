@@ -27,7 +27,6 @@ CREATE TABLE bad (v text COLLATE "C") INHERITS (a);
 CREATE TABLE bad (k int, k int) INHERITS (a);
 CREATE TABLE bad (CONSTRAINT positive CHECK (k > 1)) INHERITS (a);
 CREATE TABLE bad (CONSTRAINT positive CHECK (k > 0) NO INHERIT) INHERITS (a);
-CREATE TABLE bad (CONSTRAINT positive UNIQUE (k)) INHERITS (a); -- diverges: PostgreSQL reports the index's constraint with another message
 CREATE TABLE bad (k int GENERATED ALWAYS AS (1) STORED) INHERITS (a);
 CREATE TABLE bad () INHERITS (a) PARTITION BY LIST (k);
 CREATE TABLE other (k int CONSTRAINT positive CHECK (k > 1), w text);

@@ -72,6 +72,9 @@ def canonical_text(
     if any(isinstance(item, ast.SqlValue | ast.NamedArgument) for item in ast.nodes(node)):
         # CURRENT_DATE and similar keywords keep their spelling. The name of an argument can select an overload.
         return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
+    if any(isinstance(item, ast.ColumnReference) and item.names[-1:] == ["tableoid"] for item in ast.nodes(node)):
+        # It is bound as a constant, but has another value in a child, or in a copy of the table.
+        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
     try:
         trims = {
             item.position for item in ast.nodes(node) if isinstance(item, ast.FunctionCall) and item.syntax == "trim"

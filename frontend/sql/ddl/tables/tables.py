@@ -266,7 +266,8 @@ def _like_constraints(
             table = draft.catalog.table(table_oid)
             if (same := inheritable_check(table, copied.name)) is not None and not same.is_local:
                 constraints.merge_check(environment, table, same, copied)
-                draft.put(constraints.with_replaced(table, msgspec.structs.replace(same, is_local=True)))
+                merged = msgspec.structs.replace(same, is_local=True, comment=copied.comment)
+                draft.put(constraints.with_replaced(table, merged))
             else:
                 draft.put(constraints.with_constraint(table, copied))
     for kind in [kind for kind in KINDS.values() if kind.keyword in node.including]:
