@@ -11,7 +11,7 @@ A child can have more columns, and several parents. Indexes, foreign keys and tr
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -97,10 +97,11 @@ def sole_copies(catalog: Catalog, table: Table, part: Part) -> list[tuple[Table,
     found, losing = [(table, part)], {table.oid}
     for parent, _ in found:
         for child in [catalog.table(oid) for oid in parent.children if oid not in losing]:
-            for copy in child.columns if isinstance(part, Column) else child.constraints:
+            parts: Sequence[Any] = child.columns if isinstance(part, Column) else child.constraints
+            for copy in parts:
                 is_copy = copy.name == part.name and not copy.is_local
                 if is_copy and all(each.oid in losing for each in inherited_from(catalog, child, copy)):
-                    found.append((child, cast("Part", copy)))
+                    found.append((child, copy))
                     losing.add(child.oid)
     return found[1:]
 

@@ -488,7 +488,7 @@ def _require_whole_partitions(planned: PlannedStatement, draft: CatalogDraft) ->
             if (planned.bound.writes and has_keys) or any(each.oid in changing for each in tree):
                 raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing partitions')
     for table in [each.relation for each in planned.bound.required_privileges]:
-        below = with_descendants(catalog, table) if isinstance(table, Table) and table.children else ()
+        below = with_descendants(catalog, table) if isinstance(table, Table) and table.children else []
         if not all(has_columns_of(child, below[0]) for child in below):
             raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing its child tables')
 

@@ -530,15 +530,15 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
         )
     write_target = bind_target(query.binding, target.table, target.row_ids, ("UPDATE",), source.is_only)
     view_checks = () if target.written is None else target.written.checks
-    write_target = replace(write_target, partition_id=partition_id, view_checks=view_checks)
     for name, identifier in source.system_ids().items():  # The scan has only the old row's values.
         is_valid = name == "tableoid" or (name == "ctid" and _keeps_row_key(write_target, assigned))
         if not is_valid and identifier in references((returning, view_checks)):
             raise not_written_yet(name, 0)
     assert source.privileges is not None
+    policies = row_checks(query, source.privileges, target.row_ids, "w")
     return logical.Update(
         columns=columns,
-        target=replace(write_target, policies=row_checks(query, source.privileges, target.row_ids, "w")),
+        target=replace(write_target, policies=policies, partition_id=partition_id, view_checks=view_checks),
         source=plan,
         key_id=key.id,
         row_id=row.id,

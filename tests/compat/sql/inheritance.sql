@@ -12,7 +12,7 @@ CREATE TABLE diamond () INHERITS (link, note);
 CREATE INDEX ON link (name);
 INSERT INTO thing (name, size) VALUES ('t', 1) RETURNING tableoid::regclass::text, *;
 INSERT INTO link (name, url) VALUES ('l', 'u') RETURNING *;
-INSERT INTO bookmark (name, url, who) VALUES ('ann', 'u', 'nobody') RETURNING *;
+INSERT INTO bookmark (name, url, who) VALUES ('ann', 'u', 'unknown') RETURNING *;
 INSERT INTO note VALUES ('text', 4, 'n', 1);
 INSERT INTO diamond (body, url) VALUES ('both', 'd');
 SELECT tableoid::regclass::text, * FROM thing;
