@@ -56,13 +56,13 @@ def parents_of(catalog: Catalog, table: Table) -> list[Table]:
     return [catalog.table(oid) for oid in ((table.parent,) if table.parent else table.inherits)]
 
 
-def descends_from(catalog: Catalog, table: Table, oid: int) -> bool:
-    """Check whether the table is a partition or inheritance child, at any level, of the table with this OID."""
-    level = {table.oid: table}
-    while level := {parent.oid: parent for each in level.values() for parent in parents_of(catalog, each)}:
-        if oid in level:
-            return True
-    return False
+def all_parents(catalog: Catalog, table: Table) -> dict[int, Table]:
+    """Return, by OID, the tables of which this one is a partition or inheritance child, at any level."""
+    found: dict[int, Table] = {}
+    waiting = [table]
+    for each in waiting:
+        waiting += [found.setdefault(up.oid, up) for up in parents_of(catalog, each) if up.oid not in found]
+    return found
 
 
 def inheritable_check(table: Table, name: str) -> Constraint | None:
@@ -157,7 +157,7 @@ def row_layout(source: Table, target: Table) -> tuple[int, ...] | None:
     """
     numbers = column_numbers(target, source)
     is_alike = len(source.columns) == len(target.columns) and all(mine == other for mine, other in numbers.items())
-    if is_alike and (source is target or not source.inherits):
+    if is_alike and (source.oid == target.oid or not source.inherits):
         return None
     return tuple([numbers.get(column.number, 0) - 1 for column in target.columns])
 

@@ -20,7 +20,6 @@ NEW = (
     "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1",
     "CREATE TRIGGER same BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
     "CREATE TABLE parted (a int) PARTITION BY LIST (a)",
-    "CREATE TABLE heir () INHERITS (t)",
     'CREATE INDEX ON t (b COLLATE "en-x-icu")',
     'ALTER TABLE t ADD folded text COLLATE "C.utf8"',
     "CREATE INDEX ON t USING brin (a)",
@@ -55,6 +54,7 @@ def test_new_records_wait_for_the_last_member() -> None:
         while not attempt(f"BEGIN; {NEW[0]}; ROLLBACK"):
             time.sleep(0.1)
         assert [attempt(sql) for sql in NEW] == ["n3 runs an earlier release."] * len(NEW)
+        assert attempt("CREATE TABLE heir () INHERITS (t)") == "n3 runs an earlier release."
         assert not attempt("CREATE INDEX ON t (b); CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql RETURN 1")
         last.stop()
         last.module = first.module

@@ -33,7 +33,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from storage.catalog.objects import Schema, Table
-from storage.catalog.partitions import ancestors, has_columns_of, parents_of, partitions_of
+from storage.catalog.partitions import all_parents, ancestors, has_columns_of, parents_of, partitions_of
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -150,7 +150,7 @@ def _names_changed_object(statement: ast.Statement, context: Context, snapshot: 
                 continue
             if isinstance(item, Schema) and item.name in schemas_reached:
                 return True
-            for each in (item, *ancestors(catalog, item)) if isinstance(item, Table) else (item,):
+            for each in (item, *all_parents(catalog, item).values()) if isinstance(item, Table) else (item,):
                 schema = catalog.objects.get(getattr(each, "schema", 0))
                 if each.name in words and (not isinstance(schema, Schema) or schema.name in schemas_reached):
                     return True

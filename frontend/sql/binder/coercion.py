@@ -24,7 +24,7 @@ from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.pg_type import pg_type_rows
 from storage.catalog.objects import Domain, Table
-from storage.catalog.partitions import descends_from
+from storage.catalog.partitions import all_parents
 from storage.catalog.type_oids import element_of, is_user_type, number_of
 
 CoercionContext = Literal["i", "a", "e"]
@@ -288,7 +288,7 @@ def _is_child_row(binding: StatementBinding, source: int, target: int) -> bool:
         isinstance(child, Table)
         and isinstance(parent, Table)
         and (child.type, parent.type) == (source, target)
-        and descends_from(binding.catalog, child, parent.oid)
+        and parent.oid in all_parents(binding.catalog, child)
     )
 
 

@@ -112,8 +112,8 @@ class PartitionWriter(RowWriter):
         self._route = router(target)
         self.fits = bound_test(target) if target.ancestors else None
         self._leaves = {
-            leaf.table.oid: (_Child if leaf.table.inherits and leaf.table is not self.table else Leaf)(self.table, leaf)
-            for leaf in target.leaves
+            leaf.table.oid: (_Child if self.table.children and place else Leaf)(self.table, leaf)
+            for place, leaf in enumerate(target.leaves)  # An inheritance parent is its own first leaf.
         }
         self._by_storage = {leaf.target.table.storage.to_bytes(4, "big"): leaf for leaf in self._leaves.values()}
         unique = [bound.index for bound in target.indexes if bound.index.exclusive]

@@ -20,7 +20,7 @@ from frontend.sql.ddl.table_parts.columns import DefinedColumn
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Relation, Table
-from storage.catalog.partitions import column_numbers, descends_from, partitions_of
+from storage.catalog.partitions import all_parents, column_numbers, partitions_of
 
 
 def column_copy(column: Column, number: int) -> Column:
@@ -47,7 +47,7 @@ def check_generation(above: Column, own: DefinedColumn) -> None:
 
 def require_attachable(catalog: Catalog, parent: Table, child: Table) -> None:
     """Raise 42P07 if `parent` is `child` or one of its descendants, or 0A000 if a trigger of `child` is in the way."""
-    if parent.oid == child.oid or descends_from(catalog, parent, child.oid):
+    if parent.oid == child.oid or child.oid in all_parents(catalog, parent):
         detail = f'"{parent.name}" is already a child of "{child.name}".'
         raise SqlError("42P07", "circular inheritance not allowed", detail=detail)
     role, where = ("a partition", "on partitions")
