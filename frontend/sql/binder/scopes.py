@@ -95,7 +95,7 @@ class TableSource(Source):
         named: The attributes referenced individually, not only as part of a whole-row reference.
         written_xmax: The value of xmax in RETURNING.
         view_plan: The query that supplies the rows if `table` is a `ViewTarget`.
-        is_only: The table is named with ONLY, which excludes its partitions.
+        is_only: The table is named with ONLY, which excludes its partitions and inheritance children.
     """
 
     view_plan: logical.Plan | None = None
@@ -116,6 +116,8 @@ class TableSource(Source):
 
     def close(self) -> None:
         """Limit the scan's output to the attributes used so far."""
+        if self.table.children:  # RETURNING and policies are bound later, and must not take it for a constant.
+            self.use(logical.TABLEOID)
         self._scanned = tuple(sorted(self._columns))
 
     def system_ids(self) -> dict[str, int]:
@@ -162,7 +164,6 @@ class TableSource(Source):
         return column
 
     def build(self) -> logical.Plan:
-        from frontend.sql.binder.partitions import partitioned_scan
         from frontend.sql.binder.row_security import barrier
 
         if not self._secured:
@@ -179,8 +180,11 @@ class TableSource(Source):
             alias=self.alias,
             attributes=attributes,
         )
-        is_partitioned = self.table.partition_key is not None and not self.is_only
-        scan: logical.Plan = partitioned_scan(self.query.binding, own) if is_partitioned else own
+        scan: logical.Plan = own
+        if (self.table.partition_key is not None or self.table.children) and not self.is_only:
+            from frontend.sql.binder.partitions import partitioned_scan
+
+            scan = partitioned_scan(self.query.binding, own)
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
         if self._security is None:
@@ -315,6 +319,7 @@ class RowSource(Source):
 
     Attributes:
         xmax: In INSERT … RETURNING, the column that identifies the rows that ON CONFLICT updated.
+        is_partitioned: The row can be in a partition or child of the table, so that tableoid is not a constant.
     """
 
     xmax: logical.Column | None = None
