@@ -44,6 +44,7 @@ from deploy.cli.export import export
 from deploy.cli.fleet import fleet
 from deploy.cli.history import history
 from deploy.cli.hosts import hosts
+from deploy.cli.import_command import import_database
 from deploy.cli.key import key as key_commands
 from deploy.cli.mcp import mcp
 from deploy.cli.options import directory_option, file_option, json_option, option, seconds_option
@@ -68,7 +69,7 @@ Prepare = Callable[["Node"], Awaitable[str]]
 
 SECTIONS = {
     "Run a database": ("demo", "start", "drain", "cluster"),
-    "Work with data": ("sql", "history", "undo", "branch", "export", "mcp"),
+    "Work with data": ("sql", "history", "undo", "branch", "import", "export", "mcp"),
     "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
     "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
     "Run serverless clusters": ("serve", "service", "fleet"),
@@ -449,8 +450,8 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
 
 
 for _command in (
-    access_key, backup, branch, restore, cert, cluster, debug, export, history, hosts, key_commands, mcp, member,
-    storage, serve, fleet, service, sql, token, undo, usage,
+    access_key, backup, branch, restore, cert, cluster, debug, export, history, hosts, import_database, key_commands,
+    mcp, member, storage, serve, fleet, service, sql, token, undo, usage,
 ):  # fmt: skip
     main.add_command(_command)
 report_errors(main)

@@ -1,0 +1,1 @@
+"""`boreal import`: moves a running PostgreSQL database into Boreal. Start reading at `run.py`."""

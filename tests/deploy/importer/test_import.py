@@ -1,0 +1,220 @@
+"""`boreal import` reports what it cannot carry over, and otherwise ends with the source's rows in Boreal.
+
+Method: the real command moves databases from a real PostgreSQL, whose contents are the expected values. Tests that need
+changes in one batch make them while no import is running.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from deploy.sql_scripts import statements
+from tests.deploy.importer.harness import READY, Move, new_move
+from tests.oracle import Oracle, client
+from tests.server import Server
+from tests.soak import soak
+
+pytestmark = pytest.mark.long
+
+SHOP, CHANGES = Path(__file__).with_name("shop.sql").read_text().split("\n-- changes\n")
+SMALL = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1), (2, 2)"
+
+
+def findings(output: str) -> dict[str, str]:
+    """Return the finding under which the report lists each object."""
+    found, heading = {}, ""
+    for line in output.splitlines():
+        if line.startswith("    "):
+            found[line.strip()] = heading
+        else:
+            heading = line
+    return found
+
+
+@pytest.mark.parametrize("batch_kb", ["8192", pytest.param("1", marks=soak)])
+def test_every_kind_of_table_and_change(move: Move, batch_kb: str) -> None:
+    move.source.execute(SHOP)
+    move.source.execute(
+        f"ALTER DATABASE {move.name} SET datestyle = 'SQL, DMY'; ALTER DATABASE {move.name} SET extra_float_digits = -3;"
+        f"ALTER DATABASE {move.name} SET intervalstyle = sql_standard; ALTER DATABASE {move.name} SET timezone = 'Japan'"
+    )
+    move.pause_when_ready("--batch-kb", batch_kb)
+    for statement in statements(CHANGES.splitlines(keepends=True)):
+        move.source.execute(statement)
+    move.source.execute(f"ALTER DATABASE {move.name} SET default_transaction_read_only = on")
+    output = move.run("--cut-over", "--batch-kb", batch_kb)
+    move.assert_equal()
+    copied_again = {line.split()[1] for line in output.splitlines() if line.endswith(" again.")}
+    assert copied_again == {"public.cache", "public.computed_key", "public.keyless", "public.only_unique"}
+    for query in (
+        "SELECT nextval('unused'), nextval('falling'), nextval('purchase_id_seq'), nextval('customer_id_seq'), two()",
+        "SELECT tgrelid::regclass::text, tgname, tgenabled FROM pg_trigger WHERE NOT tgisinternal",
+        "SELECT indexdef FROM pg_indexes WHERE schemaname !~ '^pg_'",
+        "SELECT conname, convalidated FROM pg_constraint WHERE connamespace = 'public'::regnamespace AND conparentid = 0",
+        "SELECT obj_description('purchase_customer_idx'::regclass), relacl::text, relrowsecurity FROM pg_class "
+        "WHERE relname = 'customer'",
+    ):
+        assert sorted(move.target.execute(query).fetchall()) == sorted(move.source.execute(query).fetchall()), query
+
+
+def test_report_changes_nothing(move: Move) -> None:
+    move.source.execute(
+        f"""{SMALL}; CREATE ROLE "Missing role"; ALTER TABLE t OWNER TO "Missing role";
+        CREATE RULE quiet AS ON DELETE TO t DO INSTEAD NOTHING;
+        CREATE TABLE documents (body xml); CREATE INDEX ON documents ((body::text));
+        CREATE FUNCTION sampled() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM t TABLESAMPLE system (1)';
+        CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
+        CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password 'hunter2');
+        CREATE TABLE bounds (id int PRIMARY KEY, numbers int[]); INSERT INTO bounds VALUES (1, '[0:0]={{1}}');
+        CREATE TABLE keyless (n int); CREATE UNLOGGED TABLE cache (n int); CREATE TABLE taken (id int PRIMARY KEY);
+        SELECT lo_create(0); ALTER DATABASE {move.name} SET work_mem = '1MB'"""
+    )
+    move.target.execute("CREATE TABLE taken (id int)")
+    output = move.run(status=1)
+    found = findings(output)
+    for name, words in {
+        '"Missing role"': "Must be corrected: These roles do not exist",
+        "public.bounds": "Must be corrected: The rows cannot be copied",
+        "table public.taken": "Must be corrected: These objects already exist",
+        "rule public.t quiet": "Not supported: 0A000",
+        "table public.documents": "Not supported: 0A000",
+        "index public.documents_body_idx": "Not supported",
+        "function public.sampled()": "Not supported: 0A000",
+        "server far": "Not supported: 0A000",
+        "user mapping USER MAPPING postgres SERVER far": "Not supported",
+        "large objects: 1": "Not supported",
+        "public.keyless": "Note: These tables have no replica identity",
+        "public.cache": "Note: Unlogged",
+        "work_mem": "Note: The settings",
+    }.items():
+        assert found.get(name, "").startswith(words), output
+    assert "table public.t" not in found
+    assert "hunter2" not in output + move.node.log.read_text()
+    assert move.leftovers() == []
+    assert move.in_target("SELECT coalesce(to_regclass('t')::oid, to_regrole('\"Missing role\"'))") is None
+
+
+def test_unsupported_objects_are_skipped_only_on_request(move: Move) -> None:
+    move.source.execute(f"{SMALL}; CREATE TABLE documents (id serial PRIMARY KEY, body xml)")
+    assert "--skip-unsupported" in move.run("--cut-over", status=1)
+    assert "table public.documents" in findings(move.run("--cut-over", "--skip-unsupported"))
+    move.source.execute("DROP TABLE documents")
+    move.assert_equal()
+
+
+def test_ddl_on_the_source_stops_the_import(move: Move) -> None:
+    move.source.execute(f"{SMALL}; CREATE TYPE mood AS ENUM ('sad'); ALTER TABLE t ADD mood mood")
+    following = move.start().wait_for(READY)
+    move.source.execute("ALTER TYPE mood ADD VALUE 'glad'")
+    move.source.execute("UPDATE t SET mood = 'glad'")
+    assert "the schema has changed on the source: type public.mood" in following.finish(1)
+
+    move.target.execute("ALTER TYPE mood ADD VALUE 'glad'")
+    following = move.start("--ignore-schema-changes").wait_for(READY)
+    assert move.in_target("SELECT count(*) FROM t WHERE mood = 'glad'") == 2
+    move.source.execute("ALTER TABLE t DROP n, ADD m int; UPDATE t SET m = 5")
+    assert "the columns or the key of public.t have changed" in following.finish(1)
+    assert move.in_target("SELECT sum(n) FROM t") == 3
+    assert "have changed on the source: public.t" in move.run("--cut-over", "--ignore-schema-changes", status=1)
+
+    assert len(move.leftovers()) == 3
+    move.run("--abort")
+    assert move.leftovers() == []
+    assert move.in_target("SELECT to_regnamespace('boreal_import')") is None
+
+
+def test_a_transaction_larger_than_boreals_limit_resumes_in_its_middle(postgresql: Oracle) -> None:
+    insert = "INSERT INTO log SELECT n, repeat('x', 1000) FROM generate_series(1, 3000) n"
+    with Server(transaction_bytes_max=str(1 << 20)) as node, new_move(postgresql, node) as move:
+        move.source.execute(f"CREATE TABLE log (n int, line text); ALTER TABLE log REPLICA IDENTITY FULL; {insert}")
+        with pytest.raises(psycopg.errors.ProgramLimitExceeded):
+            move.target.execute(f"CREATE TABLE log (n int, line text); {insert}")
+        move.pause_when_ready("--batch-kb", "100")
+        move.source.execute(insert)
+        move.target.execute("ALTER TABLE log ADD CONSTRAINT stop CHECK (n <> 2000) NOT VALID")
+        move.run("--batch-kb", "100", status=1)
+        assert move.in_target("SELECT count(*) BETWEEN 4000 AND 4999 FROM log")
+        move.target.execute("ALTER TABLE log DROP CONSTRAINT stop")
+        move.run("--cut-over", "--batch-kb", "100")
+        move.assert_equal()
+
+
+def test_tables_from_different_snapshots_agree(move: Move) -> None:
+    move.source.execute(
+        """CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int PRIMARY KEY REFERENCES a);
+        CREATE TABLE c (id int PRIMARY KEY); INSERT INTO a SELECT generate_series(1, 20000);
+        INSERT INTO b VALUES (1); INSERT INTO c VALUES (1)"""
+    )
+    command = move.start("--batch-kb", "1")
+    command.wait_until(lambda: move.in_target("SELECT true FROM a LIMIT 1"))
+    # Unless the copy of `a` has already ended, the snapshot now sees an empty `b`, which needs a second snapshot.
+    move.source.execute("INSERT INTO a VALUES (0); UPDATE b SET id = 2; TRUNCATE b; INSERT INTO b VALUES (0)")
+    move.source.execute("UPDATE c SET id = 2")
+    command.wait_for(READY)
+    move.run("--cut-over")
+    assert "taken over" in command.finish()
+    move.assert_equal()
+
+
+def test_differences_are_found(move: Move) -> None:
+    move.source.execute(SMALL)
+    move.pause_when_ready()
+    move.target.execute("UPDATE t SET n = 3 - n")
+    assert "differ: public.t (2 rows on the source, 2 in Boreal)" in move.run("--cut-over", status=1)
+    assert move.leftovers() == []
+    # A resumed comparison reads Boreal as of the cut-over, and leaves the application's writes alone.
+    move.source.execute("UPDATE t SET n = 3 - n")
+    move.target.execute("INSERT INTO t VALUES (3, 3)")
+    assert "The tables are equal" in move.run()
+    assert move.in_target("SELECT count(*) FROM t") == 3
+
+
+def test_lost_changes_are_an_error(move: Move) -> None:
+    move.source.execute(SMALL)
+    move.pause_when_ready()
+    move.target.execute("DELETE FROM t WHERE id = 1")
+    move.source.execute("UPDATE t SET n = 0")
+    assert "a row of public.t that Boreal does not have" in move.run("--cut-over", status=1)
+    slots = "FROM pg_replication_slots WHERE database = current_database() AND NOT temporary"
+    move.source.execute(f"SELECT pg_terminate_backend(active_pid, 60000) {slots}")
+    move.source.execute(f"SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) {slots}")
+    assert "has been read by another client" in move.run("--cut-over", status=1)
+
+
+def test_a_write_during_the_cut_over_is_refused(move: Move) -> None:
+    move.source.execute(f"{SMALL}; CREATE UNLOGGED TABLE cache (n int)")
+    move.pause_when_ready()
+    move.source.execute("INSERT INTO cache VALUES (1)")
+    move.target.execute("BEGIN; LOCK TABLE cache")  # the cut-over waits here, between its two snapshots
+    command = move.start("--cut-over").wait_for("Copying public.cache again")
+    move.source.execute("UPDATE t SET n = 0")
+    move.target.execute("ROLLBACK")
+    assert "written to during the cut-over" in command.finish(1)
+    move.run("--cut-over")
+    move.assert_equal()
+
+
+def test_an_owner_with_a_password_can_import(move: Move, postgresql: Oracle, tmp_path: Path) -> None:
+    move.target.execute("CREATE ROLE mover")
+    move.source.execute(
+        f"CREATE ROLE mover LOGIN REPLICATION PASSWORD 'hunter2'; ALTER DATABASE {move.name} OWNER TO mover;"
+        f"SET ROLE mover; {SMALL}; RESET ROLE"
+    )
+    rules = postgresql.data / "pg_hba.conf"
+    rules.write_text(f"local all mover scram-sha-256\n{rules.read_text()}")
+    postgresql.execute("SELECT pg_reload_conf()")
+    recorder = tmp_path / "pg_dump"
+    recorder.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/arguments\nexec {client("pg_dump")} "$@"\n')
+    recorder.chmod(0o700)
+    url = f"postgresql://mover:hunter2@/{move.name}?host={postgresql.directory}"
+    output = move.run("--cut-over", "--pg-dump", str(recorder), IMPORT_SOURCE=url)
+    move.assert_equal()
+    for refused in (url, url.replace("host=", "hots=")):
+        move.dsn = refused
+        output += move.run(status=1)
+    assert "could read the password" in output
+    assert "user=mover" in (arguments := (tmp_path / "arguments").read_text())
+    assert "hunter2" not in output + arguments + move.node.log.read_text()
