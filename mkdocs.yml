@@ -41,6 +41,7 @@ nav:
       - docs/guides/disk-space.md
       - docs/guides/usage.md
       - docs/guides/from-postgresql.md
+      - docs/guides/import.md
       - docs/guides/backups.md
       - docs/guides/lost-cluster.md
       - docs/guides/upgrade.md

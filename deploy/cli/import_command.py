@@ -74,7 +74,7 @@ def import_database(
     names = ("host", "hostaddr", "port", "user", "password", "sslmode", "sslrootcert")
     options = run.Options(
         source=source,
-        target=make_conninfo(dbname=node.database, **{name: getattr(node, name) or None for name in names}),
+        target=make_conninfo("", dbname=node.database, **{name: getattr(node, name) or None for name in names}),
         pg_dump=pg_dump,
         batch_bytes=batch_kb * 1024,
         cuts_over=cut_over,

@@ -15,7 +15,7 @@ import psycopg
 
 from deploy.importer.rows import disable_triggers, read_batches, write_batch
 from deploy.importer.schema import USER_SCHEMAS, Definition, Published, Table
-from deploy.importer.sessions import DUPLICATE_STATES, PREFIX, Session, column, error_text, is_transient, literal, value
+from deploy.importer.sessions import DUPLICATE_ERRORS, PREFIX, Session, column, error_text, is_transient, literal, value
 
 SAMPLE_ROWS = 200
 SOURCE_VERSION_MIN = 140000
@@ -47,6 +47,11 @@ _CATALOG_CHECKS = (
         Severity.ERROR,
         "Logical replication needs wal_level = logical. Set it, and restart the source.",
         "SELECT 'wal_level = ' || current_setting('wal_level') WHERE current_setting('wal_level') <> 'logical'",
+    ),
+    (
+        Severity.ERROR,
+        "The source is a standby, which cannot create a publication. Name its primary.",
+        "SELECT current_database() WHERE pg_is_in_recovery()",
     ),
     (
         Severity.ERROR,
@@ -189,7 +194,7 @@ def _try_definition(target: Session, definition: Definition, report: Report) -> 
         report.add(Severity.UNSUPPORTED, "Boreal has no foreign servers.", definition.title)
     elif (error := _attempt(target, definition.sql)) is None:
         report.definitions.append(definition)
-    elif error.sqlstate in DUPLICATE_STATES:
+    elif isinstance(error, DUPLICATE_ERRORS):
         report.add(Severity.ERROR, "These objects already exist in Boreal. Use an empty database.", definition.title)
     else:
         report.add(Severity.UNSUPPORTED, error_text(error), definition.title)

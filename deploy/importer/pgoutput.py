@@ -129,10 +129,10 @@ def decode(data: bytes) -> Message | None:
     kind, at = data[_XLOG_DATA_BYTES : _XLOG_DATA_BYTES + 1], _XLOG_DATA_BYTES + 1
     if kind in b"IUD":
         first, end = _values(data, at + 5)
-        if kind == b"U":  # the old row comes first, unless its key is that of the new row
-            old, new = (first, list(first)) if end == len(data) else (first, _values(data, end + 1)[0])
-            return Change(_INT32(data, at)[0], old, new, len(data))
-        return Change(_INT32(data, at)[0], *((None, first) if kind == b"I" else (first, None)), len(data))
+        old = None if kind == b"I" else first
+        # An update has the old row first, unless its key is that of the new row.
+        new = None if kind == b"D" else first if end == len(data) else _values(data, end + 1)[0]
+        return Change(_INT32(data, at)[0], old, new, len(data))
     if kind == b"B":
         return Begin(_INT64(data, at)[0])
     if kind == b"C":

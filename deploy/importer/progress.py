@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 from msgspec import Struct
+from psycopg.errors import InvalidSchemaName, UndefinedTable
 
 from deploy.importer.schema import Definition, Table
 from deploy.importer.sessions import PREFIX, Session, literal, value
@@ -83,12 +84,18 @@ class Progress(Struct, frozen=True):
 
 def exists(target: Session) -> bool:
     """Check whether the database has an import."""
-    return value(target, f"SELECT to_regclass('{PREFIX}.progress')") is not None
+    # The plan contains SQL, so one that an ordinary role has planted must not count.
+    owner = f"SELECT rolsuper FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = '{PREFIX}'"
+    return bool(value(target, owner))
 
 
-def create(target: Session, plan: Plan, token: str) -> None:
-    """Store a new import, in the caller's transaction."""
+def create_tables(target: Session) -> None:
+    """Create the empty tables. Call this before the source's default privileges are created, which would apply."""
     target.execute(_SCHEMA)
+
+
+def store_plan(target: Session, plan: Plan, token: str) -> None:
+    """Store a new import, in the caller's transaction."""
     with target.cursor().copy(f"COPY {PREFIX}.plan FROM STDIN") as sink:
         sink.write_row([msgspec.json.encode(plan).decode()])
     target.execute(f"INSERT INTO {PREFIX}.progress VALUES (1, {literal(token)}, '{{}}')")
@@ -125,8 +132,11 @@ class ProgressStore:
         """Begin a transaction that no other process of the import can run concurrently with."""
         self._target.execute("BEGIN")
         fence = f"UPDATE {PREFIX}.progress SET token = token WHERE id = 1 AND token = {literal(self._token)}"
-        if not self._target.execute(fence).rowcount:
-            raise Replaced
+        try:
+            if not self._target.execute(fence).rowcount:
+                raise Replaced
+        except (UndefinedTable, InvalidSchemaName):
+            raise Replaced from None
 
     @contextmanager
     def transaction(self) -> Iterator[None]:

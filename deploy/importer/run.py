@@ -11,7 +11,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 
 import psycopg
@@ -24,7 +24,7 @@ from deploy.importer.progress import Plan, Position, ProgressStore, Replaced
 from deploy.importer.rows import checksum, delete_rows, disable_triggers, read_batches, write_batch
 from deploy.importer.schema import USER_SCHEMAS, Definition, Published, Table, dump_definitions, read_tables
 from deploy.importer.sessions import (
-    DUPLICATE_STATES,
+    DUPLICATE_ERRORS,
     PREFIX,
     START_OVER,
     ImportFailure,
@@ -44,6 +44,7 @@ RETRY_SECONDS = (0.2, 1, 2, 4, 8, 15, 30)
 """The pauses after consecutive transient errors. An attempt that lasts longer than all of them resets the count."""
 SNAPSHOTS_MAX = 10
 """How often a table's copy is attempted while the source keeps truncating or rewriting it."""
+LAG_SECONDS_MAX = 2.0
 STATUS_SECONDS = 10.0
 SCHEMA_CHECK_SECONDS = 60.0
 SEQUENCES_PER_QUERY = 200
@@ -115,8 +116,6 @@ def run(options: Options) -> None:
         started = time.monotonic()
         try:
             with _sessions(options) as (origin, target), ExitStack() as stack:
-                if not progress.exists(target):
-                    raise Replaced
                 return _Attempt(options, plan, origin, target, ProgressStore(target, token), stack).run()
         except Replaced:
             return options.say("Another `boreal import` has taken over.")
@@ -170,10 +169,11 @@ def _start(options: Options, origin: Session, target: Session, token: str) -> Pl
     plan, definitions = _make_plan(options, origin, target)
     options.say("Creating the schema.")
     with target.transaction():
+        progress.create_tables(target)
         for definition in definitions:
             target.execute(definition.sql)
         plan.triggers.extend(disable_triggers(target))
-        progress.create(target, plan, token)
+        progress.store_plan(target, plan, token)
     return plan
 
 
@@ -302,12 +302,10 @@ class _Attempt:
         steps = self._plan.steps
         while (number := self._store.progress.steps) < len(steps) and steps[number].kind != stops_at:
             self._say(f"Creating {steps[number].title} ({number + 1} of {len(steps)}).")
-            try:
-                # Boreal builds an index several times faster in a transaction that does nothing else.
+            # Boreal builds an index several times faster in a transaction that does nothing else. A process can
+            # therefore have been killed after it created the object, and before it stored the count.
+            with suppress(*DUPLICATE_ERRORS):
                 self._target.execute(steps[number].sql)
-            except psycopg.Error as error:
-                if error.sqlstate not in DUPLICATE_STATES:  # otherwise an earlier process has created the object
-                    raise
             self._store.save(steps=number + 1)
 
     def _rehearse(self, follower: Follower) -> None:
@@ -321,7 +319,7 @@ class _Attempt:
             if self._options.compares:
                 self._compare(snapshot, [table for table in self._plan.tables if table.published is Published.ALL])
         self._store.save(is_rehearsed=True)
-        self._catch_up(follower, self._source_lsn())
+        self._keep_up(follower)
 
     def _source_lsn(self) -> int:
         return parse_lsn(value(self._source, "SELECT pg_current_wal_flush_lsn()"))
@@ -330,13 +328,21 @@ class _Attempt:
         while not follower.apply_until(lsn, seconds_max=STATUS_SECONDS):
             self._say_lag(follower)
 
+    def _keep_up(self, follower: Follower) -> None:
+        """Apply changes until Boreal is at most `LAG_SECONDS_MAX` behind the source."""
+        while True:
+            started = time.monotonic()
+            self._catch_up(follower, self._source_lsn())
+            if time.monotonic() - started <= LAG_SECONDS_MAX:
+                return
+
     def _say_lag(self, follower: Follower) -> None:
         lag_bytes = max(0, self._source_lsn() - follower.lsn)
         self._say(f"Applied {follower.applied:,} changes; {lag_bytes / 1000:,.0f} kB of WAL behind the source.")
 
     def _follow(self, follower: Follower) -> None:
         """Apply changes until an exception ends the attempt."""
-        self._catch_up(follower, self._source_lsn())
+        self._keep_up(follower)
         self._say("Ready for the cut-over. Stop the application's writes, and run the command again with --cut-over.")
         while True:
             for _ in range(int(SCHEMA_CHECK_SECONDS / STATUS_SECONDS)):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 import psycopg
+from psycopg import errors
 from psycopg.rows import TupleRow
 
 from journal.errors import BorealError
@@ -20,8 +21,7 @@ PREFIX = "boreal_import"
 CONNECT_SECONDS_MAX = 15
 LOCK_SECONDS_MAX = 300
 START_OVER = "Run the command with --abort, drop and create the database in Boreal, and start the import again."
-DUPLICATE_STATES = ("42P06", "42P07", "42710", "42723")
-"""The SQLSTATEs for a schema, relation, object or routine that exists already."""
+DUPLICATE_ERRORS = (errors.DuplicateSchema, errors.DuplicateTable, errors.DuplicateObject, errors.DuplicateFunction)
 
 _SETTINGS = {
     "search_path": "",
@@ -133,7 +133,7 @@ def is_transient(error: psycopg.Error) -> bool:
     """Check whether another attempt may succeed: after a lost connection, a conflict, a lock timeout or a restart."""
     if error.sqlstate is None:
         return isinstance(error, psycopg.OperationalError)
-    return error.sqlstate.startswith(("08", "40", "57", "55P03", "55006"))
+    return error.sqlstate[:2] in ("08", "40", "57") or isinstance(error, errors.LockNotAvailable | errors.ObjectInUse)
 
 
 def parse_lsn(text: str) -> int:

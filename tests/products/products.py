@@ -69,6 +69,7 @@ PRODUCTS = (
     Product("mlflow", "mlflow_tracking.py", ("mlflow", "psycopg2-binary")),
     Product("pgboss", "pgboss_jobs.mjs", ("pg-boss",)),
     Product("procrastinate", "procrastinate_jobs.py", ("procrastinate", "psycopg[binary]")),
+    Product("walflux", "walflux_views.py", ("walflux", "psycopg[binary]")),
     Product("pgadmin", "pgadmin_browser.py", ("pgadmin4",)),
     Product("postgres_exporter", "exporter_scrape.py", ("psycopg[binary]",), on_path="prometheus-postgres-exporter"),
     Product("postgraphile", "postgraphile_api.mjs", ("postgraphile@4", "pg")),

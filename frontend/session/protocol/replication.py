@@ -75,6 +75,8 @@ class ReplicationSession(Session):
 
     def query(self, sql: str) -> None:
         """Handle a Query message that contains either a replication command or SQL."""
+        if not self.block.state.in_block:  # as in PostgreSQL, the export of a slot's snapshot ends here
+            self.block.exported = ()
         if not replication_commands.is_command(sql):
             if self.connection.startup.replication != "database" and not self._only_shows(sql):
                 raise SqlError("0A000", "cannot execute SQL commands in WAL sender for physical replication")
@@ -144,7 +146,10 @@ class ReplicationSession(Session):
         point = yield from self.slots.create(command.name, command.plugin, temporary=command.temporary)
         if command.snapshot == "use":
             as_of.enter(self.context, point.snapshot, is_historical=False)
-        exported = snapshot_name(point.position) if command.snapshot == "export" else None
+        exported = None
+        if command.snapshot == "export":
+            exported = snapshot_name(point.position)
+            self.block.exported = ((self.login.database, point.position),)
         names = ("slot_name", "consistent_point", "snapshot_name", "output_plugin")
         row = (command.name, format_lsn(point.lsn), exported, PLUGIN)
         self._answer_row(names, (oids.TEXT,) * 4, row, "CREATE_REPLICATION_SLOT")

@@ -101,7 +101,7 @@ def begin_at_position(context: SessionContext, position: int, *, is_exported: bo
     """Import the snapshot at a journal position (SET TRANSACTION SNAPSHOT).
 
     Any client can make up a snapshot name, so this counts as a historical read, unless it `is_exported` by a
-    transaction that is still open on this node and in this database.
+    transaction that is still open, or a slot that was just created, on this node and in this database.
     """
     clause = ast.AsOf(kind="position", argument=ast.Constant(kind="integer", value=str(position)))
     if is_exported:
@@ -111,10 +111,10 @@ def begin_at_position(context: SessionContext, position: int, *, is_exported: bo
 
 
 def enter(context: SessionContext, snapshot: int, *, is_historical: bool = True) -> None:
-    """Start a read-only transaction at `snapshot` (a commit timestamp in microseconds).
+    """Start a transaction at `snapshot` (a commit timestamp in microseconds).
 
     Args:
-        is_historical: Whether reads require the HISTORY privilege.
+        is_historical: Whether the transaction is read-only, and its reads require the HISTORY privilege.
 
     Raises:
         SqlError: 25001 if the transaction already has a different snapshot, a savepoint, or a bound portal that has not
@@ -129,7 +129,7 @@ def enter(context: SessionContext, snapshot: int, *, is_historical: bool = True)
         raise _has_snapshot()
     if context.block.savepoints:  # ending the savepoint would undo READ ONLY but keep the snapshot
         raise SqlError("25001", "AS OF and SET TRANSACTION SNAPSHOT must not be called in a subtransaction")
-    if context.block.state.in_block:
+    if is_historical and context.block.state.in_block:
         context.set_setting("transaction_read_only", "on", True)
     context.block.begin_at_snapshot(snapshot, is_historical=is_historical)
     context.block.modes.as_of = snapshot

@@ -336,12 +336,12 @@ class TransactionBlock:
         return True
 
     def begin_at_snapshot(self, snapshot: int, *, is_historical: bool = True) -> None:
-        """Start a read-only transaction at `snapshot`.
+        """Start a transaction at `snapshot`, which is read-only if it `is_historical`.
 
         Args:
             snapshot: Commit timestamp in microseconds, at or after the storage view's horizon.
-            is_historical: False for the snapshot of an open transaction or a new slot, which needs no HISTORY
-                privilege.
+            is_historical: False for the snapshot of an open transaction or a new slot. The transaction is then like one
+                that began at that time: it needs no HISTORY privilege, and its writes conflict with all later commits.
 
         Raises:
             SqlError: 3D000 if the database did not exist at that snapshot.
@@ -351,16 +351,19 @@ class TransactionBlock:
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
         self.is_historical, self.is_used = is_historical, True
+        if is_historical:
+            self.transaction = PastTransaction(
+                self._reader.store,
+                snapshot,
+                self._services.backend.next_transaction_id,
+                read_only=True,  # temporary tables remain writable
+                bytes_max=self._services.options.transaction_bytes_max,
+                overflow=self._services.options.overflow,
+                meter=self.meter,
+            )
+        else:
+            self.current().snapshot = snapshot
         self.snapshot_catalog = past if self.temporary is None else self.temporary.overlay(past)
-        self.transaction = PastTransaction(
-            self._reader.store,
-            snapshot,
-            self._services.backend.next_transaction_id,
-            read_only=True,  # temporary tables remain writable
-            bytes_max=self._services.options.transaction_bytes_max,
-            overflow=self._services.options.overflow,
-            meter=self.meter,
-        )
 
     def current_draft(self) -> CatalogDraft:
         """Return the transaction's catalog draft, which DDL modifies. Create it on first use."""

@@ -243,7 +243,7 @@ class SessionInformation:
                 hint="Grant the role INSERT, UPDATE or DELETE on a table, or the REPLICATION attribute.",
             )
         if is_transactional:
-            if client.block.modes.as_of is not None:
+            if client.block.is_historical:
                 raise SqlError(
                     "25006",
                     "cannot execute pg_logical_emit_message() in a transaction that reads a historical snapshot",
@@ -285,7 +285,7 @@ class SessionInformation:
         if len(payload.encode()) >= PAYLOAD_BYTES_MAX:
             raise SqlError("22023", "payload string too long")
         client = self._client
-        if client.block.modes.as_of is not None:
+        if client.block.is_historical:
             raise SqlError("25006", "cannot execute NOTIFY in a transaction that reads a historical snapshot")
         queue_notification(
             client.block.current(),

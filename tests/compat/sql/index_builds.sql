@@ -82,3 +82,21 @@ CREATE TEMP TABLE own AS SELECT i AS a FROM generate_series(1, 10) i;
 CREATE UNIQUE INDEX CONCURRENTLY own_a ON own (a);
 SELECT indisvalid FROM pg_index WHERE indexrelid = 'own_a'::regclass;
 SELECT * FROM pg_stat_progress_create_index;
+-- a deferrable constraint takes over a unique index
+CREATE TABLE ranked (id int PRIMARY KEY, rank int, other int);
+INSERT INTO ranked SELECT n, n, n FROM generate_series(1, 5) n;
+CREATE UNIQUE INDEX ranked_rank ON ranked (rank);
+ALTER TABLE ranked ADD CONSTRAINT ranked_rank UNIQUE USING INDEX ranked_rank DEFERRABLE;
+SELECT pg_get_constraintdef(c.oid), indimmediate FROM pg_constraint c JOIN pg_index ON indexrelid = conindid WHERE conname = 'ranked_rank' AND conrelid = 'ranked'::regclass;
+UPDATE ranked SET rank = 6 - rank;
+INSERT INTO ranked VALUES (6, 1);
+BEGIN;
+SET CONSTRAINTS ranked_rank DEFERRED;
+INSERT INTO ranked VALUES (6, 1);
+SELECT id FROM ranked WHERE rank = 1 ORDER BY id;
+DELETE FROM ranked WHERE id = 5;
+COMMIT;
+CREATE UNIQUE INDEX ranked_other ON ranked (other);
+CREATE TABLE of_ranked (other int REFERENCES ranked (other));
+-- diverges: a foreign key needs an immediate index
+ALTER TABLE ranked ADD UNIQUE USING INDEX ranked_other DEFERRABLE;

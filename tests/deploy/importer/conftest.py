@@ -8,7 +8,7 @@ import pytest
 
 from tests.deploy.importer.harness import Move, new_move
 from tests.oracle import Oracle
-from tests.server import Server
+from tests.server import ScaleOut, Server
 
 
 @pytest.fixture(scope="module")
@@ -27,3 +27,14 @@ def node() -> Iterator[Server]:
 def move(postgresql: Oracle, node: Server) -> Iterator[Move]:
     with new_move(postgresql, node) as pair:
         yield pair
+
+
+@pytest.fixture(params=["one node", "gateways"])
+def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
+    """Yield the nodes that accept sessions."""
+    if request.param == "one node":
+        with Server() as server:
+            yield [server]
+    else:
+        with ScaleOut(gateways=2) as cluster:
+            yield cluster.gateways

@@ -16,6 +16,7 @@ from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle, client
 from tests.server import Server
 
+SHOP, CHANGES = Path(__file__).with_name("shop.sql").read_text().split("\n-- changes\n")
 WAIT_SECONDS_MAX = 300
 READY = "Ready for the cut-over"
 TABLES = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace

@@ -12,14 +12,13 @@ import psycopg
 import pytest
 
 from deploy.sql_scripts import statements
-from tests.deploy.importer.harness import READY, Move, new_move
+from tests.deploy.importer.harness import CHANGES, READY, SHOP, Move, new_move
 from tests.oracle import Oracle, client
 from tests.server import Server
 from tests.soak import soak
 
 pytestmark = pytest.mark.long
 
-SHOP, CHANGES = Path(__file__).with_name("shop.sql").read_text().split("\n-- changes\n")
 SMALL = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1), (2, 2)"
 
 
@@ -37,10 +36,8 @@ def findings(output: str) -> dict[str, str]:
 @pytest.mark.parametrize("batch_kb", ["8192", pytest.param("1", marks=soak)])
 def test_every_kind_of_table_and_change(move: Move, batch_kb: str) -> None:
     move.source.execute(SHOP)
-    move.source.execute(
-        f"ALTER DATABASE {move.name} SET datestyle = 'SQL, DMY'; ALTER DATABASE {move.name} SET extra_float_digits = -3;"
-        f"ALTER DATABASE {move.name} SET intervalstyle = sql_standard; ALTER DATABASE {move.name} SET timezone = 'Japan'"
-    )
+    for setting in ("datestyle = SQL, DMY", "extra_float_digits = -3", "intervalstyle = iso_8601", "timezone = Japan"):
+        move.source.execute(f"ALTER DATABASE {move.name} SET {setting}")
     move.pause_when_ready("--batch-kb", batch_kb)
     for statement in statements(CHANGES.splitlines(keepends=True)):
         move.source.execute(statement)
@@ -53,11 +50,32 @@ def test_every_kind_of_table_and_change(move: Move, batch_kb: str) -> None:
         "SELECT nextval('unused'), nextval('falling'), nextval('purchase_id_seq'), nextval('customer_id_seq'), two()",
         "SELECT tgrelid::regclass::text, tgname, tgenabled FROM pg_trigger WHERE NOT tgisinternal",
         "SELECT indexdef FROM pg_indexes WHERE schemaname !~ '^pg_'",
-        "SELECT conname, convalidated FROM pg_constraint WHERE connamespace = 'public'::regnamespace AND conparentid = 0",
+        "SELECT conname, convalidated FROM pg_constraint WHERE connamespace = 'public'::regnamespace "
+        "AND conparentid = 0",
         "SELECT obj_description('purchase_customer_idx'::regclass), relacl::text, relrowsecurity FROM pg_class "
         "WHERE relname = 'customer'",
     ):
         assert sorted(move.target.execute(query).fetchall()) == sorted(move.source.execute(query).fetchall()), query
+
+
+def test_inherited_rows_stay_in_their_tables(move: Move) -> None:
+    tables = """CREATE TABLE parent (id serial PRIMARY KEY, n int);
+        CREATE TABLE child (extra text, PRIMARY KEY (id)) INHERITS (parent);
+        CREATE TABLE keyless () INHERITS (parent)"""
+    try:
+        move.target.execute(f"BEGIN; {tables}; ROLLBACK")
+    except psycopg.errors.FeatureNotSupported:
+        pytest.skip("needs table inheritance")
+    move.source.execute(tables)
+    for table in ("parent", "child", "keyless"):
+        move.source.execute(f"INSERT INTO {table} (id, n) VALUES (1, 1), (2, 2), (3, 3)")
+    move.pause_when_ready()
+    move.source.execute("DELETE FROM ONLY parent WHERE id = 1; UPDATE parent SET n = -n WHERE id = 2")
+    move.start().wait_for(READY).kill()
+    assert move.in_target("SELECT sum(n) FROM child") == 2
+    move.source.execute("TRUNCATE ONLY parent; INSERT INTO child (id) VALUES (4)")
+    assert "public.child again" not in move.run("--cut-over")
+    move.assert_equal()
 
 
 def test_report_changes_nothing(move: Move) -> None:
@@ -145,14 +163,20 @@ def test_a_transaction_larger_than_boreals_limit_resumes_in_its_middle(postgresq
 def test_tables_from_different_snapshots_agree(move: Move) -> None:
     move.source.execute(
         """CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int PRIMARY KEY REFERENCES a);
-        CREATE TABLE c (id int PRIMARY KEY); INSERT INTO a SELECT generate_series(1, 20000);
-        INSERT INTO b VALUES (1); INSERT INTO c VALUES (1)"""
+        CREATE TABLE c (id int PRIMARY KEY); CREATE INDEX made_early ON c (id);
+        INSERT INTO a VALUES (1), (2); INSERT INTO b VALUES (1); INSERT INTO c VALUES (1)"""
     )
-    command = move.start("--batch-kb", "1")
-    command.wait_until(lambda: move.in_target("SELECT true FROM a LIMIT 1"))
-    # Unless the copy of `a` has already ended, the snapshot now sees an empty `b`, which needs a second snapshot.
-    move.source.execute("INSERT INTO a VALUES (0); UPDATE b SET id = 2; TRUNCATE b; INSERT INTO b VALUES (0)")
-    move.source.execute("UPDATE c SET id = 2")
+    with move.source.transaction():
+        move.source.execute("INSERT INTO a VALUES (3)")  # the slot waits for this transaction
+        command = move.start().wait_for("Creating the slot")
+        move.target.execute("CREATE INDEX made_early ON c (id)")  # as a process that was killed afterward would
+        move.target.execute("BEGIN; LOCK a")
+    is_copying = "SELECT FROM pg_stat_activity WHERE query LIKE 'COPY%public.a %' AND backend_xmin IS NOT NULL"
+    command.wait_until(lambda: move.source.execute(is_copying).rowcount)
+    # The first snapshot now sees an empty `b`. The copy at the second one must not get these changes again.
+    move.source.execute("INSERT INTO a VALUES (0); UPDATE b SET id = 2; UPDATE c SET id = 2")
+    move.source.execute("INSERT INTO b VALUES (0); ALTER TABLE b ALTER id TYPE int USING id + 0")
+    move.target.execute("ROLLBACK")
     command.wait_for(READY)
     move.run("--cut-over")
     assert "taken over" in command.finish()

@@ -17,23 +17,12 @@ import pytest
 
 from tests.deploy.importer.harness import READY, Move, new_move
 from tests.oracle import Oracle, client
-from tests.server import ScaleOut, Server
+from tests.server import Server
 from tests.soak import SOAK, soak
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 HISTORY = "SELECT count(*) FROM pgbench_history"
-
-
-@pytest.fixture(params=["one node", "gateways"])
-def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
-    """Yield the nodes that accept sessions."""
-    if request.param == "one node":
-        with Server() as server:
-            yield [server]
-    else:
-        with ScaleOut(gateways=2) as cluster:
-            yield cluster.gateways
 
 
 @contextmanager

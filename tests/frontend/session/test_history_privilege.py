@@ -381,6 +381,36 @@ def test_importing_the_snapshot_of_an_open_transaction_is_not_a_historical_read(
     eve.execute("ROLLBACK")
 
 
+@pytest.mark.parametrize("exporter", ["transaction", "slot"])
+def test_an_imported_snapshot_is_writable_while_it_is_exported(
+    server: Server, admin: Connection, exporter: str
+) -> None:
+    admin.execute(f"{TABLE}; INSERT INTO t VALUES (2, '')")
+    with server.connect(dbname=admin.info.dbname, replication="database") as other:
+        if exporter == "slot":
+            [(_, _, name, _)] = other.execute("CREATE_REPLICATION_SLOT s TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")
+        else:
+            other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+            [(name,)] = other.execute("SELECT pg_export_snapshot()")
+        begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{name}'"
+        admin.execute("UPDATE t SET ssn = 'later' WHERE id = 1; INSERT INTO t VALUES (3, ''); CREATE TABLE later ()")
+        admin.execute(f"{begin}; CREATE TABLE copied AS TABLE t; UPDATE t SET ssn = 'own' WHERE id = 2; COMMIT")
+        assert admin.execute("TABLE copied ORDER BY id").fetchall() == [(1, SECRET), (2, "")]
+        assert admin.execute("TABLE t ORDER BY id").fetchall() == [(1, "later"), (2, "own"), (3, "")]
+        for conflicting in (
+            "DELETE FROM t WHERE id = 1",
+            "INSERT INTO t VALUES (3, 'x')",
+            "CREATE TABLE later (a int)",
+        ):
+            with pytest.raises(psycopg.errors.SerializationFailure):
+                admin.execute(f"{begin}; {conflicting}; COMMIT")
+            admin.execute("ROLLBACK")
+        other.execute("IDENTIFY_SYSTEM" if exporter == "slot" else "COMMIT")
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            admin.execute(f"{begin}; INSERT INTO t VALUES (4, '')")
+        admin.execute("ROLLBACK")
+
+
 def test_importing_a_snapshot_from_another_database_is_a_historical_read(
     server: Server, admin: Connection, eve: Connection
 ) -> None:

@@ -204,8 +204,8 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
         raise SqlError("55000", f'index "{found.name}" does not belong to table "{table.name}"')
     if not found.valid:
         raise SqlError("55000", f'index "{found.name}" is not valid', position=node.position)
-    if node.deferrable:
-        raise unsupported("DEFERRABLE constraint USING INDEX", position=node.position)
+    if node.deferrable and (found.parent or _is_referenced(environment, found)):
+        raise unsupported("making the index of a foreign key or partitioned index DEFERRABLE", position=node.position)
     detail = "Cannot create a primary key or unique constraint using such an index."
     if not found.unique:
         raise SqlError("42809", f'"{found.name}" is not a unique index', detail=detail)
@@ -228,12 +228,21 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
     if primary and found.nulls_not_distinct:
         raise SqlError("42P16", "primary keys cannot use NULLS NOT DISTINCT indexes")
     constraint_oid = environment.draft.new_oid(table.oid)
-    index = msgspec.structs.replace(found, name=name, constraint=constraint_oid, primary_added_later=primary)
+    index = msgspec.structs.replace(
+        found, name=name, constraint=constraint_oid, primary_added_later=primary, immediate=not node.deferrable
+    )
     changed = with_constraint(table, _key_constraint(index, node))
     environment.draft.put(with_not_null(changed, index) if primary else changed, index)
     if primary:
         columns = [table.columns[number - 1] for number in sorted({part.number for part in found.key})]
         yield from table_rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
+    if node.deferrable:  # its entries have the format of a non-unique index
+        yield from indexes.rebuild_index(environment, index.oid, concurrently=False)
+
+
+def _is_referenced(environment: DdlEnvironment, index: Index) -> bool:
+    tables = (each for each in environment.draft.catalog.objects.values() if isinstance(each, Table))
+    return any(each.kind == "f" and each.index == index.oid for table in tables for each in table.constraints)
 
 
 # ── exclusion constraints ───────────────────────────────────────────────────────────────────────────────────────────
