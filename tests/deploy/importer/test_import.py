@@ -162,7 +162,7 @@ def test_a_transaction_larger_than_boreals_limit_resumes_in_its_middle(postgresq
 
 def test_tables_from_different_snapshots_agree(move: Move) -> None:
     move.source.execute(
-        """CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int PRIMARY KEY REFERENCES a);
+        """CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int PRIMARY KEY REFERENCES a, n int);
         CREATE TABLE c (id int PRIMARY KEY); CREATE INDEX made_early ON c (id);
         INSERT INTO a VALUES (1), (2); INSERT INTO b VALUES (1); INSERT INTO c VALUES (1)"""
     )
@@ -175,7 +175,7 @@ def test_tables_from_different_snapshots_agree(move: Move) -> None:
     command.wait_until(lambda: move.source.execute(is_copying).rowcount)
     # The first snapshot now sees an empty `b`. The copy at the second one must not get these changes again.
     move.source.execute("INSERT INTO a VALUES (0); UPDATE b SET id = 2; UPDATE c SET id = 2")
-    move.source.execute("INSERT INTO b VALUES (0); ALTER TABLE b ALTER id TYPE int USING id + 0")
+    move.source.execute("INSERT INTO b VALUES (0); ALTER TABLE b ALTER n TYPE int USING n + 0")
     move.target.execute("ROLLBACK")
     command.wait_for(READY)
     move.run("--cut-over")
