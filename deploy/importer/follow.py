@@ -88,7 +88,9 @@ class NetChanges:
         name = self._table.name
         if self._table.key:
             listed = ", ".join(f"({self._constants(key)})" for key, _ in keys)
-            return f"DELETE FROM ONLY {name} WHERE ({self._key_names()}) IN (VALUES {listed})"
+            # A gateway reads all keys of a plain list in one round trip, but a list of rows is slow to plan.
+            values = "VALUES " if len(self._key) > 1 else ""
+            return f"DELETE FROM ONLY {name} WHERE ({self._key_names()}) IN ({values}{listed})"
         # Rows are matched as text, since some types have no equality. Of equal rows, only that many are deleted.
         listed = ", ".join(f"(ROW({self._constants(key)})::text, {count})" for key, count in keys)
         return f"""DELETE FROM ONLY {name} WHERE ctid IN (SELECT id FROM (

@@ -125,7 +125,7 @@ def column(session: Session, query: str) -> list[Any]:
 
 def error_text(error: psycopg.Error) -> str:
     """Return an error's SQLSTATE and message in one line, without the statement or the row that caused it."""
-    message = " ".join((error.diag.message_primary or str(error)).split())
+    message = " ".join((error.diag.message_primary or str(error)).split()).rstrip(".?")
     return f"{error.sqlstate}: {message}" if error.sqlstate else message
 
 
