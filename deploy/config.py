@@ -409,6 +409,8 @@ class LimitSettings(msgspec.Struct, frozen=True):
         cache_bytes: Memory for caching recently read file blocks, rows and columns, in each of the `workers`.
         analytics_bytes_max: Maximum memory for the columns and queries of the DuckDB process, which is started for the
             first analytical query (see docs/guides/analytics.md). 0 means a quarter of `memory_bytes`.
+        vector_index_bytes_max: Maximum memory for the `hnsw` and `ivfflat` indexes, in each of the `workers`. An index
+            that does not fit is not used (see docs/guides/vectors.md). 0 means a quarter of `memory_bytes`.
         copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
             own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
             the main process, where one that does not yield blocks the others.
@@ -426,6 +428,7 @@ class LimitSettings(msgspec.Struct, frozen=True):
     memory_bytes: Annotated[int, Meta(ge=0)] = 0
     cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
     analytics_bytes_max: Annotated[int, Meta(ge=0, le=1 << 50)] = 0
+    vector_index_bytes_max: Annotated[int, Meta(ge=0, le=1 << 50)] = 0
     copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
 

@@ -192,6 +192,9 @@ class Switches:
             tables. After any error there, the row engine runs it.
         measured_costs: a repeated query goes to DuckDB without first spending its time in the row engine again. It has
             the same plan and parameters, and DuckDB has answered it within the last minute.
+        vector_indexes: ORDER BY a distance with a LIMIT reads the rows that an `hnsw` or `ivfflat` index proposes. The
+            query has no effects. As in pgvector, a near row may be missed, so this switch can change results.
+        vector_kernels: NumKong computes the sums of a distance. Its result is certain to round to the same float4.
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
         password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
             and stored verifier are the same.
@@ -307,6 +310,8 @@ class Switches:
     extended_fast_path: bool = True
     optimistic_execution: bool = True
     columnar_queries: bool = True
+    vector_indexes: bool = True
+    vector_kernels: bool = True
     measured_costs: bool = True
     forking: bool = True
     password_cache: bool = True

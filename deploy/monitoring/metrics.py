@@ -566,6 +566,30 @@ METRICS: tuple[Metric, ...] = (
         combine=add,
     ),
     gauge(
+        "boreal_vector_index_bytes",
+        "Estimated memory of the vector indexes that are loaded.",
+        _served(lambda services: services.vectors.size_bytes),
+        combine=add,
+    ),
+    gauge(
+        "boreal_vector_index_pending_rows",
+        "Vectors that every search compares, because they have not been added to their graph or lists yet.",
+        _served(lambda services: services.vectors.pending_count),
+        combine=add,
+    ),
+    counter(
+        "boreal_vector_index_searches",
+        "Requests for candidates that a vector index has answered.",
+        _served(lambda services: services.vectors.answered_count),
+        combine=add,
+    ),
+    counter(
+        "boreal_vector_index_refusals",
+        "Searches that compared all rows because their index was not available, or not for their snapshot.",
+        _served(lambda services: services.vectors.refused_count),
+        combine=add,
+    ),
+    gauge(
         "boreal_columnar_tables",
         "Tables that the DuckDB process has as columns.",
         _served(lambda services: services.columns.table_count),

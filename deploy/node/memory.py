@@ -26,6 +26,7 @@ SHARES = {"cache_bytes": 8, "transaction_memory_bytes": 32, "temporary_bytes_max
 """For each setting, the divisor that gives its share of `memory_bytes`. At 2 GiB the shares equal the defaults."""
 PLAN_SHARE = 32
 ANALYTICS_SHARE = 4
+VECTOR_INDEX_SHARE = 4
 VALUE_SHARE = 16
 HOST_SHARE = 0.8
 MEMORY_BYTES_MIN = 256 << 20
@@ -136,7 +137,7 @@ class MemoryGuard:
 
     def _enforce(self) -> None:
         if self.shed():
-            logger.warning("memory_bytes is exceeded: the DuckDB process has been stopped")
+            logger.warning("memory_bytes is exceeded: the DuckDB or the Faiss process has been stopped")
             return
         # A collection writes to every object, and so would copy the pages that are shared with forked workers.
         if not self.worker_ids() and time.monotonic() - self._collected_at > 10 * self._collection_seconds:

@@ -29,7 +29,7 @@ from deploy.node.auth_config import read_mappings, read_rules
 from deploy.node.context import keep_running, load_module, naming
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.node.journal_part import JournalPart
-from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE
+from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE, VECTOR_INDEX_SHARE
 from deploy.node.saved_counters import load_counters, save_counters
 from deploy.node.usage_saver import UsageSaver
 from deploy.node.worker_messages import process_name
@@ -218,6 +218,7 @@ class SqlPart(ABC):
             temporary_bytes_max=limits.temporary_bytes_max,
             plan_bytes_max=min(PLAN_BYTES_MAX, limits.memory_bytes // PLAN_SHARE),
             analytics_bytes_max=limits.analytics_bytes_max or limits.memory_bytes // ANALYTICS_SHARE,
+            vector_index_bytes_max=limits.vector_index_bytes_max or limits.memory_bytes // VECTOR_INDEX_SHARE,
             temporary_directory=temporary_directory,
             usage_directory=directory / "usage" if node.is_member else None,  # a leased number's are in the journal
             is_disposable=config.access.disposable,
@@ -248,7 +249,9 @@ class SqlPart(ABC):
         services = Services(backend, options, workers, watchdog)
         self.context.memory.worker_ids = lambda: [worker.process.pid for worker in services.workers.running]
         self.context.memory.relieve = partial(end_largest, services)
-        self.context.memory.cache_ids, self.context.memory.shed = services.columns.process_ids, services.columns.shed
+        self.context.memory.cache_ids = lambda: [*services.columns.process_ids(), *services.vectors.process_ids()]
+        self.context.memory.shed = lambda: services.columns.shed() or services.vectors.shed()
+        self.context.closing.push_async_callback(services.vectors.close)
         self.context.closing.push_async_callback(services.columns.close)
         serve_activity(services)
         serve_statistics(services)
@@ -403,9 +406,10 @@ class SqlPart(ABC):
             await asyncio.sleep(PROGRESS_SECONDS)
 
     async def erase(self, before_us: int) -> None:
-        """Discard the statistics, conflicts and columns that may have values from before a time. Raises OSError."""
+        """Discard the statistics, conflicts, vectors and columns that may predate a time. Raises OSError."""
         self.services.statistics.erase(before_us)
         self.services.committer.conflicts.erase(before_us)
+        self.services.vectors.stop()
         await self.services.columns.forget()
         self.services.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
 

@@ -223,6 +223,7 @@ def _preload() -> None:
     for package in _PACKAGES:
         names += [each.name for each in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}.")]
     names.remove("frontend.columnar.process")  # it imports DuckDB, which must not be in a process that forks
+    names = [name for name in names if name not in ("frontend.vectors.index", "frontend.vectors.process")]  # and Faiss
     for name in names:
         with contextlib.suppress(ModuleNotFoundError):  # it needs an extra, which the node reports on first use
             importlib.import_module(name)

@@ -73,7 +73,8 @@ _LINEAR = """
     hstore.exist hstore.fetchval hstore.hs_concat hstore.hs_contains hstore.hstore
     json_to_tsvector jsonb_to_tsvector setweight(tsvector,char) to_tsvector ts_headline tsvector_concat
     vector.array_to_vector vector.cosine_distance vector.inner_product vector.l1_distance vector.l2_distance
-    vector.vector_negative_inner_product
+    vector.vector_negative_inner_product vector.halfvec_negative_inner_product vector.vector_to_halfvec
+    vector.halfvec_to_vector vector.binary_quantize vector.subvector vector.l2_normalize
     collation_key
 """
 

@@ -37,6 +37,7 @@ from frontend.sql.planner.statistics import Statistics
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import Slots
 from frontend.transaction.locks import LockTable
+from frontend.vectors.store import VectorStore
 from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
 from storage.local.temporary_tables import TemporaryStore
 from storage.local.write_spill import Overflow
@@ -61,6 +62,7 @@ class NodeOptions:
         statistics_directory: The same for the results of automatic ANALYZE.
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
         analytics_bytes_max: Memory limit of the process that keeps tables as columns.
+        vector_index_bytes_max: Memory limit of the vector indexes.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         is_disposable: Whether sessions that ask to be rollback-only may commit.
@@ -77,6 +79,7 @@ class NodeOptions:
     facts: Mapping[str, str] = field(default_factory=dict)
     plan_bytes_max: int = PLAN_BYTES_MAX
     analytics_bytes_max: int = 0
+    vector_index_bytes_max: int = 0
     column_files: ColumnFiles | None = None
     slot_bytes_max: int = 0
     retention_us: int = 0
@@ -117,6 +120,7 @@ class Services:
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary, options.statistics_directory)
         self.columns = ColumnStore(view, options.analytics_bytes_max, self.oldest_snapshot, options.column_files)
+        self.vectors = VectorStore(view, options.vector_index_bytes_max)
         self.planner = PlanService(view, self.statistics, self.columns, options.profile, options.plan_bytes_max)
         self.sequences = SequenceAllocator(backend, monotonic)
         self.slots = Slots(backend)
@@ -154,6 +158,7 @@ class Services:
         be called.
         """
         oldest = min(self.index_builds.oldest_snapshot or self.view.snapshot, self.columns.loading_snapshot)
+        oldest = min(oldest, self.vectors.oldest_snapshot)
         for session in self.sessions.open:
             oldest = min(oldest, session.block.oldest_snapshot)
         return oldest

@@ -588,7 +588,8 @@ _PLANNER = "The planner ignores this setting; query results do not depend on it.
 _NO_VACUUM = "There is no vacuum."
 _C_LOCALES = ("C", "POSIX", "C.UTF-8", "C.utf8", "")
 _ENGLISH_LOCALES = (*_C_LOCALES, "en_US.UTF-8", "en_US.utf8")
-_EXACT = "A search for the nearest vectors is always exact."
+_ITERATIVE = "No effect: a search always continues until it has enough rows, and returns them in strict order."
+_BEYOND = "A search compares all rows if it has too few after this many"
 _STRONGER = "Every commit is durable before it is acknowledged, regardless of this setting."
 
 _WITHOUT_EFFECT: tuple[Definition, ...] = (
@@ -624,12 +625,12 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("synchronize_seqscans", "on", _boolean, "Scans are in key order."),
     Definition("gin_fuzzy_search_limit", "0", _integer, "All rows are found."),
     Definition("gin_pending_list_limit", "4MB", _integer, "There are no pending lists.", unit="kB"),
-    Definition("hnsw.ef_search", "40", _integer, _EXACT, minimum=1, maximum=1000),
-    Definition("hnsw.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order", "strict_order")),
-    Definition("hnsw.max_scan_tuples", str(20_000), _integer, _EXACT, minimum=1),
-    Definition("ivfflat.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order")),
-    Definition("ivfflat.max_probes", str(2**15), _integer, _EXACT, minimum=1, maximum=32768),
-    Definition("ivfflat.probes", "1", _integer, _EXACT, minimum=1, maximum=32768),
+    Definition("hnsw.ef_search", "40", _integer, "The breadth of a search in a graph.", minimum=1, maximum=1000),
+    Definition("hnsw.iterative_scan", "off", _choice, _ITERATIVE, values=("off", "relaxed_order", "strict_order")),
+    Definition("hnsw.max_scan_tuples", str(20_000), _integer, f"{_BEYOND} candidates, or 20,000.", minimum=1),
+    Definition("ivfflat.iterative_scan", "off", _choice, _ITERATIVE, values=("off", "relaxed_order")),
+    Definition("ivfflat.max_probes", str(2**15), _integer, f"{_BEYOND} lists.", minimum=1, maximum=32768),
+    Definition("ivfflat.probes", "1", _integer, "The lists that a search reads at first.", minimum=1, maximum=32768),
     Definition("vacuum_cost_delay", "0", _real, _NO_VACUUM, unit="ms"),
     Definition("default_toast_compression", "pglz", _choice, "RocksDB compresses all data.", values=("pglz", "lz4")),
     Definition("max_stack_depth", "2MB", _integer, "The depth of recursion has a fixed limit.", unit="kB"),

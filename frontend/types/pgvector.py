@@ -7,9 +7,14 @@ rounded to half precision.
 from __future__ import annotations
 
 import math
+import re
 import struct
+from array import array
 from collections.abc import Sequence
+from itertools import repeat
 from typing import NamedTuple
+
+import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -19,11 +24,40 @@ from frontend.types.interface import BinaryReader, TypeBehavior, invalid_syntax
 
 DIMENSIONS_MAX = 16_000
 _SPACE = " \t\n\r\f\v"
+_NEGATIVE_ZERO = re.compile(r"-0[^.]")
+_decode_numbers = msgspec.json.Decoder(list[float]).decode
 
 
 def elements(value: bytes) -> tuple[float, ...]:
     """Return the elements of a value."""
     return struct.unpack(f"<{len(value) >> 2}f", value)
+
+
+def _json_numbers(text: str) -> list[float] | None:
+    """Parse the usual text of a vector, which is JSON, several times as fast as `float` would. Otherwise return None."""
+    if _NEGATIVE_ZERO.search(text):  # JSON takes it for an integer, which has no sign.
+        return None
+    try:
+        return _decode_numbers(text)
+    except (msgspec.DecodeError, UnicodeError):
+        return None
+
+
+def _output(value: bytes, context: Context) -> str:
+    """Format each element like `format_float4`, but with a few calls for all of them together."""
+    numbers = elements(value)
+    texts, unsettled = [""] * len(numbers), [at for at, number in enumerate(numbers) if 1e-30 < abs(number) < 1e5]
+    for digits in (6, 7, 8, 9):
+        count = len(unsettled)
+        tried = (f"%.{digits}g," * count % tuple(map(numbers.__getitem__, unsettled)))[:-1]
+        # A number halfway between two float4 values stands for neither, so both neighbors of the double are tested.
+        parsed = _decode_numbers(f"[{tried}]")
+        above, below = (array("f", map(math.nextafter, parsed, repeat(end))) for end in (math.inf, -math.inf))
+        for at, text, high, low in zip(unsettled, tried.split(","), above, below, strict=False):
+            if high == low == numbers[at]:
+                texts[at] = text
+        unsettled = [at for at in unsettled if not texts[at]]
+    return f"[{','.join([text or format_float4(number) for text, number in zip(texts, numbers, strict=True)])}]"
 
 
 def with_dimensions(value: bytes, typmod: int, explicit: bool = False) -> bytes:
@@ -46,7 +80,7 @@ class VectorType(NamedTuple):
             raise SqlError("22000", f"{self.name} must have at least 1 dimension")
         if count > DIMENSIONS_MAX:
             raise SqlError("54000", f"{self.name} cannot have more than {DIMENSIONS_MAX} dimensions")
-        if not all(map(math.isfinite, numbers)):
+        if not math.isfinite(sum(numbers)) and not all(map(math.isfinite, numbers)):
             first = next(number for number in numbers if not math.isfinite(number))
             raise SqlError("22000", f"{'NaN' if math.isnan(first) else 'infinite value'} not allowed in {self.name}")
         try:
@@ -58,6 +92,8 @@ class VectorType(NamedTuple):
 
     def _input(self, text: str, typmod: int, context: Context) -> bytes:
         body = text.strip(_SPACE)
+        if (common := _json_numbers(body)) is not None:
+            return with_dimensions(self.value_of(common), typmod)
         if not body.startswith("["):
             raise invalid_syntax(self.name, text, 'Vector contents must start with "[".')
         try:
@@ -93,7 +129,7 @@ class VectorType(NamedTuple):
         """Return the functions of the type."""
         return TypeBehavior(
             self._input,
-            lambda value, context: f"[{','.join(map(format_float4, elements(value)))}]",
+            _output,
             self._receive,
             self._send,
             apply_typmod=with_dimensions,

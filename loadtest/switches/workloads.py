@@ -38,6 +38,14 @@ CREATE INDEX ON article (day, id);
 CREATE INDEX ON article (title);
 CREATE INDEX ON article (score) WHERE score > 900
 """
+_EMBEDDINGS = """
+CREATE EXTENSION IF NOT EXISTS vector;
+CREATE TABLE IF NOT EXISTS embedding AS SELECT i AS id,
+    ARRAY(SELECT sin(i * j) FROM generate_series(1, 384) j)::vector(384) AS v FROM generate_series(1, 1500) i;
+CREATE INDEX IF NOT EXISTS embedding_id ON embedding (id);
+CREATE INDEX IF NOT EXISTS embedding_v ON embedding USING hnsw (v vector_cosine_ops)
+"""
+_NEAREST = "SELECT id FROM embedding ORDER BY v <=> (SELECT v FROM embedding WHERE id = {category}) LIMIT 10"
 
 
 def load(connection: Connection) -> None:
@@ -476,6 +484,8 @@ WORKLOADS: dict[str, Workload] = {
         _UNDERESTIMATED,
         f"SET boreal.analytics = always; {_UNDERESTIMATED}; RESET boreal.analytics",
     ),
+    "vector_indexes": sql("the 10 nearest of 1,500 vectors", _NEAREST, _EMBEDDINGS),
+    "vector_kernels": sql("the 10 nearest of 1,500 vectors, exactly", _NEAREST.replace("<=>", "<->"), _EMBEDDINGS),
     "forking": sql(
         "regular expression over a long text",
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",

@@ -117,6 +117,7 @@ class RemoteStore(SystemStore):
     Attributes:
         long_scans: The scans that read ahead, and so share a memory limit.
         last_counts: The latest result of `count_tables` for each storage id.
+        observers: Callbacks that receive the events of `follow`, just before the frontier moves over them.
     """
 
     is_remote = True
@@ -127,6 +128,7 @@ class RemoteStore(SystemStore):
         self.storage_nodes = self
         self.long_scans: WeakSet[Replies] = WeakSet()
         self.last_counts: dict[int, TableTotal] = {}
+        self.observers: tuple[Callable[[Sequence[Event]], None], ...] = ()
         self._frontier_ts = commit_ts
         self._written = RecentVersions(commit_ts)
         self._rows: OrderedDict[bytes, tuple[int, bool, bytes | None]] = OrderedDict()  # (snapshot, is current, value)
@@ -158,6 +160,8 @@ class RemoteStore(SystemStore):
             if not event.more:
                 self._frontier_ts = event.commit_ts
         self._written.note(events)
+        for observe in self.observers:
+            observe(events)
 
     # ── the row cache ──────────────────────────────────────────────────────────────────────────────────────────────
 

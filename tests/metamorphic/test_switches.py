@@ -50,6 +50,8 @@ create table unread (id int primary key, b int);
 insert into unread select i, i from generate_series(1, 1000) i;
 create table p (id int) partition by list (id);
 create table p1 partition of p for values in (1); create table p2 partition of p default;
+create extension vector; create table e as select id, array[id, 1]::vector(2) as v from t;
+create index on e using hnsw (v vector_l2_ops);
 analyze t; analyze u
 """
 
@@ -184,6 +186,8 @@ WITNESSES = {
         "set boreal.analytics = always",
         "select a, sum(b) from c group by a",
     ),
+    "vector_indexes": ("VectorStore.search", "select id from e order by v <-> '[7,1]' limit 1"),
+    "vector_kernels": ("_certain", "select v <-> '[7,1]' from e where id = 3"),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("PlanService._plan_lifted", "select b from c where id = 1"),

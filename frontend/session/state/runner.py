@@ -397,8 +397,8 @@ class Runner:
         Most such statements cost a fraction of the overhead of time-sliced execution, a portal and their messages.
 
         Raises:
-            TimeSliceExceeded: The statement ran too long or must wait for a storage node. No results have been sent,
-                but it may have written rows.
+            TimeSliceExceeded: The statement ran too long or must wait for a storage node or a vector index. No results
+                have been sent, but it may have written rows.
         """
         state.forget_memory()
         measure_at = perf_counter() + UNMEASURED_SECONDS
@@ -408,6 +408,8 @@ class Runner:
         rows: list[Any] = []
         try:
             for batch in planned.compiled.run(state):
+                if type(batch) is float:  # Seconds to wait for a vector index. A forked worker blocks instead.
+                    raise TimeSliceExceeded
                 rows += batch
                 if perf_counter() > measure_at:
                     cpu_now = thread_time()

@@ -224,6 +224,11 @@ class SessionInformation:
         return (yield from self._client.services.columns.serve(request, self._client.tasks))
 
     @waits_in_node
+    def search_vectors(self, question: Any) -> Steps[Any]:
+        """Return the answer of the node's `VectorStore` to a question."""
+        return (yield from self._client.services.vectors.search(question, self._client.tasks))
+
+    @waits_in_node
     def end_lsn(self) -> Steps[int]:
         """Return the LSN of the end of this node's journal."""
         return (yield from self._client.slots.end())

@@ -28,6 +28,7 @@ from frontend.sql.compiler import (
     scans,
     set_operations,
     subquery_lookups,
+    vector_search,
     windows,
 )
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
@@ -267,6 +268,7 @@ PRODUCERS: dict[type, Producer] = {
     **ordered_runs.PRODUCERS,
     **set_operations.PRODUCERS,
     **subquery_lookups.PRODUCERS,
+    **vector_search.PRODUCERS,
     **windows.PRODUCERS,
     **dml.PRODUCERS,
 }

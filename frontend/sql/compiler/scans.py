@@ -231,6 +231,18 @@ class _Reader:
         return Binding("0", False)
 
 
+def row_emitter(pipe: Pipeline, node: logical.Scan, needed: Needed, consume: Consume) -> Callable[[str, Scope], None]:
+    """Return a function that emits the consumer's loop, given the source of some (key, stored row) pairs."""
+    reader, value = _Reader(pipe, node, needed, consume), pipe.module.fresh("v")
+
+    def emit(pairs: str, scope: Scope) -> None:
+        with pipe.function.block(f"for {reader.key}, {value} in {pairs}:"):
+            reader.decode_value(value)
+            reader.emit(scope)
+
+    return emit
+
+
 class _Keys(_Reader):
     """A reader that only collects row keys, in a dict, in the order in which they are found."""
 

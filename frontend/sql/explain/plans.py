@@ -26,6 +26,7 @@ from frontend.sql.plan.physical import (
     VirtualPath,
     recheck_conditions,
 )
+from frontend.sql.plan.vector_search import VectorScan, VectorSearch
 from frontend.sql.plan.walk import conjunction, conjuncts
 from frontend.sql.planner.optimizer import Planner
 from frontend.sql.planner.partitions import expanded
@@ -96,7 +97,7 @@ class PlanDescriber:
             return self._node(expanded(plan.input, conjuncts(plan.condition)))
         if isinstance(plan, logical.Filter):
             return self._filter(plan)
-        if isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys):
+        if isinstance(plan, VectorSearch) or (isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys)):
             return self._node(plan.input)
         if isinstance(plan, logical.With):
             return self._with(plan)
@@ -422,6 +423,8 @@ class PlanDescriber:
         found["Index Name"] = path.index.name if path.index is not None else self._primary_name(plan)
         if path.conditions:
             found["Index Cond"] = self._all_of(plan, path.conditions)
+        if isinstance(plan, VectorScan):
+            found["Order By"] = self._texts.condition(plan.distance, walk.produced_columns(plan))
         return found
 
     def _pushdown(self, plan: logical.Scan) -> Node:

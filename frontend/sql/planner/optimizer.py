@@ -67,6 +67,7 @@ from frontend.sql.planner.probes import Probes
 from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
+from frontend.sql.planner.vector_search import DistanceKey, vector_scan, with_vector_search
 from frontend.types import oids
 from frontend.types.collators import same_order
 from storage import optimizations
@@ -490,6 +491,8 @@ class Planner(JoinPlanner):
             planned = self._partly(source, wanted)
         elif not node.with_ties:
             planned = self._sort(source, wanted)
+            if source.keys[0].expression.type == oids.FLOAT8:
+                planned = with_vector_search(self, node, planned, self._ordered)
         else:
             planned = self._sort(source, wanted) if ENABLED.early_stop else self._others(source)
             keys = self.expressions(source.keys)
@@ -688,6 +691,8 @@ class Planner(JoinPlanner):
         keys: Sequence[logical.SortKey],
         wanted: float | None,
     ) -> logical.Plan | None:
+        if type(keys[0]) is DistanceKey:
+            return vector_scan(self, scan, conditions, keys[0].expression)
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
@@ -704,6 +709,8 @@ class Planner(JoinPlanner):
                 path = replace(path, rows=rows)
             answered = candidate.answered if candidate is not None else shape.predicate
             plans.append(self.with_path(scan, conditions, path, answered))
+        if len(plans) == 1:
+            return plans[0]
 
         def cost(plan: logical.Plan) -> float:
             return self.cost(plan).partial(1.0 if wanted is None else min(wanted / max(self.rows(plan), 1.0), 1.0))

@@ -2,22 +2,32 @@
 
 pgvector adds float4 numbers in an order that depends on the CPU. Here a sum is computed in double precision and then
 rounded to float4, so distances can differ from pgvector's in the last digits of a float4.
+
+Hot path: an exact search computes a distance for each row (`python -m loadtest.vectors`). NumKong computes the sums if
+it is installed. Distances are immutable and may be index keys, so its result is used only if it is certain to round to
+the same float4 as Python's.
 """
 
 from __future__ import annotations
 
 import math
 import operator
+from array import array
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any
 
 from frontend.builtin.registry import aggregate, scalar
 from frontend.errors import SqlError
+from frontend.evaluation.vector_kernels import vector_kernels
 from frontend.types.floats import round_to_float4
-from frontend.types.pgvector import HALFVEC, VECTOR, VectorType, elements
+from frontend.types.pgvector import DIMENSIONS_MAX, HALFVEC, VECTOR, VectorType, elements
+from storage.optimizations import ENABLED
 
 Elements = tuple[float, ...]
+
+_RELATIVE_ERROR_MAX = 4 * DIMENSIONS_MAX * 2.0**-53
+"""A bound on the difference between two sums of the same terms in double precision, relative to their magnitude."""
 
 _repeated_elements = lru_cache(maxsize=4)(elements)
 """`elements` for a right operand, which is usually the same for all rows."""
@@ -29,32 +39,62 @@ def _pair(kind: VectorType, left: bytes, right: bytes) -> tuple[Elements, Elemen
     return elements(left), _repeated_elements(right)
 
 
-def _inner_product(left: Elements, right: Elements) -> float:
-    return round_to_float4(sum(map(operator.mul, left, right)))
+def _certain(total: float, magnitude: float) -> float | None:
+    """Round a sum to float4, or return None if another order of its terms could give another result.
+
+    `magnitude` is at least the sum of the terms' absolute values.
+    """
+    error = magnitude * _RELATIVE_ERROR_MAX
+    low, high = array("f", (total - error, total + error))
+    return low if low == high else None
 
 
-def _squared_distance(left: Elements, right: Elements) -> float:
-    return round_to_float4(math.dist(left, right) ** 2)
+@lru_cache(maxsize=4)
+def _repeated_operand(value: bytes) -> tuple[memoryview[float], float, float]:
+    """Return the elements of a right operand, the sum of their squares, and that sum as a float4."""
+    view, square = memoryview(value).cast("f"), math.hypot(*elements(value)) ** 2
+    return view, square, round_to_float4(square)
 
 
-def _cosine_distance(left: Elements, right: Elements) -> float:
-    squares = round_to_float4(math.hypot(*left) ** 2) * round_to_float4(math.hypot(*right) ** 2)
-    similarity = _inner_product(left, right) / math.sqrt(squares) if squares else math.nan
-    return similarity if math.isnan(similarity) else 1 - max(-1.0, min(1.0, similarity))
+def _products(kind: VectorType, left: bytes, right: bytes) -> tuple[float, float]:
+    """Return the inner product and the product of the squared norms, from sums that are rounded to float4."""
+    if ENABLED.vector_kernels and len(left) == len(right) and (kernels := vector_kernels()) is not None:
+        view, (other, other_square, rounded_square) = memoryview(left).cast("f"), _repeated_operand(right)
+        square = kernels.dot(view, view)
+        product = _certain(kernels.dot(view, other), math.sqrt(square * other_square))
+        if product and (rounded := _certain(square, square)) is not None:
+            return product, rounded * rounded_square
+    one, two = _pair(kind, left, right)
+    squares = round_to_float4(math.hypot(*one) ** 2) * _repeated_operand(right)[2]
+    return round_to_float4(sum(map(operator.mul, one, two))), squares
 
 
-_OF_ELEMENTS: dict[str, Callable[[Elements, Elements], float]] = {
-    "l2_distance": lambda left, right: math.sqrt(_squared_distance(left, right)),
-    "l1_distance": lambda left, right: round_to_float4(sum(map(abs, map(operator.sub, left, right)))),
+def _squared_distance(kind: VectorType, left: bytes, right: bytes) -> float:
+    if ENABLED.vector_kernels and len(left) == len(right) and (kernels := vector_kernels()) is not None:
+        total = kernels.sqeuclidean(memoryview(left).cast("f"), _repeated_operand(right)[0])
+        if (rounded := _certain(total, total)) is not None:
+            return rounded
+    return round_to_float4(math.dist(*_pair(kind, left, right)) ** 2)
+
+
+def _cosine_distance(kind: VectorType, left: bytes, right: bytes) -> float:
+    product, squares = _products(kind, left, right)
+    similarity = product / math.sqrt(squares) if squares else math.nan
+    return 0.0 if similarity > 1 else 2.0 if similarity < -1 else 1 - similarity
+
+
+def _l1_distance(kind: VectorType, left: bytes, right: bytes) -> float:
+    return round_to_float4(sum(map(abs, map(operator.sub, *_pair(kind, left, right)))))
+
+
+_DISTANCES: dict[str, Callable[[VectorType, bytes, bytes], float]] = {
+    "l2_distance": lambda kind, left, right: math.sqrt(_squared_distance(kind, left, right)),
+    "l1_distance": _l1_distance,
     "cosine_distance": _cosine_distance,
-    "inner_product": _inner_product,
-    "{}_negative_inner_product": lambda left, right: -_inner_product(left, right),
+    "inner_product": lambda kind, left, right: _products(kind, left, right)[0],
+    "{}_negative_inner_product": lambda kind, left, right: -_products(kind, left, right)[0],
     "{}_l2_squared_distance": _squared_distance,
 }
-
-
-def _distance(kind: VectorType, measure: Callable[[Elements, Elements], float], left: bytes, right: bytes) -> float:
-    return measure(*_pair(kind, left, right))
 
 
 def _arithmetic(kind: VectorType, operation: Callable[[float, float], float], left: bytes, right: bytes) -> bytes:
@@ -81,12 +121,12 @@ def _subvector(kind: VectorType, value: bytes, start: int, count: int) -> bytes:
     return kind.value_of(elements(value)[max(start - 1, 0) : max(start - 1 + count, 0)])
 
 
-def _from_array(kind: VectorType, array: list[Any]) -> bytes:
-    if array and isinstance(array[0], list):
+def _from_array(kind: VectorType, items: list[Any]) -> bytes:
+    if items and isinstance(items[0], list):
         raise SqlError("22000", "array must be 1-D")
-    if None in array:
+    if None in items:
         raise SqlError("22004", "array must not contain nulls")
-    return kind.value_of([round_to_float4(float(number)) for number in array])
+    return kind.value_of(array("f", map(float, items)))
 
 
 class _Sum:
@@ -135,14 +175,14 @@ def _register(kind: VectorType, other: VectorType) -> None:
         "{0}_to_float4({0})": lambda value: list(elements(value)),
         f"{name}_to_{other.name}({name})": lambda value: other.value_of(elements(value)),
     }
-    for function, measure in _OF_ELEMENTS.items():
-        functions[f"{function.format(name)}({name},{name})"] = partial(_distance, kind, measure)
+    for function, measure in _DISTANCES.items():
+        functions[f"{function.format(name)}({name},{name})"] = partial(measure, kind)
     for function in ("add", "sub", "mul"):
         functions[f"{name}_{function}({name},{name})"] = partial(_arithmetic, kind, getattr(operator, function))
     for function in ("eq", "ne", "lt", "le", "gt", "ge"):
         functions[f"{name}_{function}({name},{name})"] = partial(_compare, getattr(operator, function))
-    for array in ("_int4", "_float4", "_float8", "_numeric"):
-        functions[f"array_to_{name}({array})"] = partial(_from_array, kind)
+    for source in ("_int4", "_float4", "_float8", "_numeric"):
+        functions[f"array_to_{name}({source})"] = partial(_from_array, kind)
     for signature, implementation in functions.items():
         scalar(f"vector.{signature.format(name)}")(implementation)
     aggregate(f"vector.sum({name})")(partial(_Sum, kind))

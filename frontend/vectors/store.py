@@ -1,0 +1,458 @@
+"""The node's side of the vector indexes: it starts the Faiss process, feeds it each table's vectors, and asks searches.
+
+    a scan of the table ─────────────┐
+    applied events ──▶ the backlog ──┴─ an index's feeder ──▶ socket ──▶ Faiss process
+                                         a search is sent after the changes up to its snapshot
+
+The process has nothing that the node cannot send again, so the answer to any trouble is to drop an index or to kill the
+process. A search without an answer compares all rows. While no index is loaded there is no process, observer or task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
+from frontend.offload.child_process import ChildProcess
+from frontend.offload.tasks import until_done
+from frontend.sql.binder.types import Types
+from frontend.sql.compiler.row_functions import row_test, row_values
+from frontend.sql.executor.vector_search import Candidates, Question
+from frontend.sql.plan.walk import conjunction
+from frontend.sql.planner.vector_search import indexed_vector
+from frontend.vectors import messages
+from journal.errors import CorruptData
+from journal.remote.shares import WITHHELD
+from storage import waiting
+from storage.catalog.objects import Index, Table
+from storage.encoding import keys
+from storage.encoding.rows import table_decoder
+from storage.ranges.remote_store import RemoteStore
+
+if TYPE_CHECKING:
+    from frontend.offload.tasks import TaskRunner
+    from journal.event import Event
+    from storage.catalog.catalog import Catalog
+    from storage.view import StorageView
+
+FETCH_ROWS = 256
+STEP_SECONDS = 0.002
+BACKLOG_BYTES_MAX = 32 << 20
+"""A longer backlog is discarded, and the next search has the table scanned again."""
+WRITE_BYTES = 150
+"""The memory of a write in a backlog, apart from its key and value."""
+RETRY_SECONDS = 600.0
+"""How long an index that did not fit into memory is not loaded again."""
+RESTART_SECONDS = 60.0
+"""How long the process is not started again after it has died."""
+SILENT_SECONDS_MAX = 60.0
+MAINTENANCE_SECONDS = 1.0
+
+_STORAGE_BYTES = 4
+_ONE_THREAD = {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
+
+logger = logging.getLogger(__name__)
+
+_Write = tuple[int, bytes, bytes]
+"""(commit timestamp, row key, stored row or b"" for a deletion or `WITHHELD`)"""
+
+
+@dataclass(eq=False)
+class _Loaded:
+    """An index that the process has, or is being sent.
+
+    Attributes:
+        vector_of: Returns the indexed value of a stored row, or None.
+        since: The oldest snapshot that the index can serve.
+        changed_at: The commit timestamp of the table's last change, or of a later event.
+        sent_at: The value of `changed_at` up to which the process has all changes.
+        read_at: The snapshot that the feeder is reading, if any.
+        is_stale: Some changes are not in the backlog, so the table must be scanned.
+        waiting: The searches that wait for the feeder, by number.
+    """
+
+    index: Index
+    storage: int
+    serial: int
+    vector_of: Callable[[bytes], bytes | str | None]
+    since: int
+    changed_at: int
+    sent_at: int = -1
+    read_at: int | None = None
+    is_stale: bool = True
+    backlog: list[_Write] = field(default_factory=list)
+    backlog_bytes: int = 0
+    waiting: dict[int, Question] = field(default_factory=dict)
+    has_work: asyncio.Event = field(default_factory=asyncio.Event)
+    feeder: asyncio.Task[None] | None = None
+    size_bytes: int = 0
+    pending_count: int = 0
+
+    def mark_stale(self, commit_ts: int) -> None:
+        """Note that the table has changed in unknown ways."""
+        self.is_stale, self.changed_at, self.backlog, self.backlog_bytes = True, commit_ts, [], 0
+
+
+class VectorStore:
+    """The vector indexes of a node.
+
+    Args:
+        bytes_max: The memory that the indexes may use together.
+
+    Attributes:
+        answered_count, refused_count: The searches that the process has answered, and those that it has not.
+    """
+
+    def __init__(self, view: StorageView, bytes_max: int) -> None:
+        self.answered_count = self.refused_count = 0
+        self._view = view
+        # The storage view of a gateway has no tables, so it does not show their writes to its observers.
+        self._feed = view.store if isinstance(view.store, RemoteStore) else view
+        self._bytes_max = bytes_max
+        self._loaded: dict[int, _Loaded] = {}  # by the index's OID
+        self._by_prefix: dict[bytes, list[_Loaded]] = {}  # by the key prefix of the table's rows
+        self._in_large_event: set[bytes] = set()  # the storage ids that its parts have written so far
+        self._retry_at: dict[int, float] = {}  # by the index's OID, or 0 for all
+        self._numbers = count(1)
+        self._process: ChildProcess | None = None
+        self._answers: dict[int, asyncio.Future[messages.Found | None]] = {}  # by the search's number
+        self._unanswered_count = 0
+        self._heard_at = 0.0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def process_ids(self) -> list[int]:
+        """Return the ID of the process, if there is one."""
+        return [] if self._process is None else [self._process.pid]
+
+    @property
+    def size_bytes(self) -> int:
+        """Return the estimated memory of the loaded indexes."""
+        return sum(each.size_bytes for each in self._loaded.values())
+
+    @property
+    def pending_count(self) -> int:
+        """Return the number of vectors that have not been added to their graphs or lists yet."""
+        return sum(each.pending_count for each in self._loaded.values())
+
+    @property
+    def oldest_snapshot(self) -> int:
+        """Return the oldest snapshot that a feeder may still read, or else the newest snapshot."""
+        loaded = self._loaded.values()
+        reading = [each.read_at for each in loaded if each.read_at is not None]
+        return min([self._view.snapshot, *reading, *[each.backlog[0][0] for each in loaded if each.backlog]])
+
+    # ── searches ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def search(self, question: Question, tasks: TaskRunner) -> Generator[float, None, Candidates]:
+        """Answer the search of a session's task, yielding seconds to sleep. An unusable index has no candidates."""
+        found, loaded = None, self._provide(question)
+        if loaded is not None:
+            number = next(self._numbers)
+            answer = self._answers[number] = asyncio.get_running_loop().create_future()
+            try:
+                loaded.waiting[number] = question
+                self._ask(loaded)
+                if loaded.waiting:
+                    loaded.has_work.set()
+                yield from until_done(tasks, answer)
+                found = answer.result()
+            finally:
+                loaded.waiting.pop(number, None)
+                self._answers.pop(number, None)
+        if found is None:
+            self.refused_count += 1
+            return Candidates([], [])
+        self.answered_count += 1
+        if tasks.meter is not None:
+            tasks.meter.seconds += found.cpu_seconds
+        return Candidates(found.keys, found.ranks)
+
+    def _ask(self, loaded: _Loaded) -> None:
+        """Send the waiting searches for which the process has all changes, and refuse those that are too old."""
+        for number, question in [*loaded.waiting.items()]:
+            if question.snapshot < loaded.since:
+                self._answer(number, None)
+            elif min(question.snapshot, loaded.changed_at) <= loaded.sent_at:
+                if not self._unanswered_count:
+                    self._heard_at = monotonic()
+                self._unanswered_count += 1
+                vector, counts = question.vector, (question.row_count, question.breadth, question.probes_max)
+                self._send(messages.Search(loaded.serial, number, question.snapshot, vector, *counts))
+            else:
+                continue
+            del loaded.waiting[number]
+
+    def _answer(self, number: int, found: messages.Found | None) -> None:
+        if (answer := self._answers.pop(number, None)) is not None:
+            answer.set_result(found)
+
+    # ── indexes ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _provide(self, question: Question) -> _Loaded | None:
+        """Return the index of a search, after starting to load it if necessary, or None if that is impossible."""
+        view, wanted = self._view, (question.storage, question.index_id)
+        loaded = self._loaded.get(question.index)
+        if loaded is not None and (loaded.storage, loaded.index.index_id) == wanted:
+            return loaded
+        found = self._definition(question.index)
+        if found is None or (found[0].storage, found[1].index_id) != wanted or view.is_within_event:
+            return None
+        table, index = found
+        if max(self._retry_at.get(each, 0.0) for each in (0, index.oid)) > monotonic():
+            return None
+        catalog = next(each for each in view.catalogs.by_database.values() if index.oid in each.objects)
+        vector_of = _compile(table, index, catalog)
+        if vector_of is None or (self._process is None and not self._start()):
+            return None
+        if loaded is not None:
+            self._drop(loaded)
+        loaded = _Loaded(index, table.storage, next(self._numbers), vector_of, view.snapshot, view.snapshot)
+        self._loaded[index.oid] = loaded
+        self._by_prefix.setdefault(keys.prefix(table.storage, 0), []).append(loaded)
+        options = {name: round(float(value)) for name, value in index.options.items()}
+        _, dimensions = Types(catalog).base(index.key[0].type, index.key[0].typmod)
+        self._send(messages.Create(loaded.serial, index.method, question.metric, dimensions, options))
+        loaded.feeder = self._spawn(self._feed_index(loaded))
+        return loaded
+
+    def _definition(self, oid: int) -> tuple[Table, Index] | None:
+        """Return the newest committed definition of an index and its table."""
+        index = self._view.catalogs.find(oid)
+        table = self._view.catalogs.find(index.table) if isinstance(index, Index) else None
+        return (table, index) if isinstance(table, Table) and isinstance(index, Index) else None
+
+    def _drop(self, loaded: _Loaded) -> None:
+        if self._loaded.get(loaded.index.oid) is loaded:
+            del self._loaded[loaded.index.oid]
+            self._by_prefix[prefix := keys.prefix(loaded.storage, 0)].remove(loaded)
+            if not self._by_prefix[prefix]:
+                del self._by_prefix[prefix]
+            self._send(messages.Drop(loaded.serial))
+            if loaded.feeder is not None:
+                loaded.feeder.cancel()
+            for number in loaded.waiting:
+                self._answer(number, None)
+
+    def _applied(self, events: Sequence[Event]) -> None:
+        """Add the writes of events to the backlogs. A large event does not list its rows, and needs a scan."""
+        by_prefix, layers = self._by_prefix, self._view.store.layers
+        for event in events:
+            if event.more or event.part:
+                self._in_large_event.update([key[:_STORAGE_BYTES] for key, _, _ in event.writes])
+                if event.more:
+                    continue
+            else:
+                for key, value, _ in event.writes:
+                    for loaded in by_prefix.get(key[: keys.PREFIX_LENGTH], ()):
+                        loaded.changed_at = event.commit_ts
+                        loaded.backlog.append((event.commit_ts, key, value))
+                        loaded.backlog_bytes += WRITE_BYTES + len(key) + len(value)
+                        if loaded.is_stale or loaded.backlog_bytes > BACKLOG_BYTES_MAX:
+                            loaded.mark_stale(event.commit_ts)
+                        elif len(loaded.backlog) == FETCH_ROWS:
+                            loaded.has_work.set()
+            layer = layers[0] if layers and layers[0].commit_ts == event.commit_ts else None
+            if layer is not None or self._in_large_event:
+                for low, indexes in by_prefix.items():
+                    if low[:_STORAGE_BYTES] in self._in_large_event or (
+                        layer and layer.holds(low, keys.successor(low))
+                    ):
+                        for loaded in indexes:
+                            loaded.mark_stale(event.commit_ts)
+                self._in_large_event.clear()
+
+    async def _feed_index(self, loaded: _Loaded) -> None:
+        """Send an index's changes whenever there is work. Only a search is worth a scan of the table."""
+        try:
+            while True:
+                await loaded.has_work.wait()
+                loaded.has_work.clear()
+                changed_at = loaded.changed_at
+                if not loaded.is_stale:
+                    await self._send_backlog(loaded)
+                elif loaded.waiting:
+                    await self._send_table(loaded)
+                else:
+                    continue
+                loaded.sent_at, loaded.read_at = changed_at, None
+                self._ask(loaded)
+        except TimeoutError:
+            self._lose("does not take changes")
+        except (CorruptData, waiting.ReadFailed) as error:  # A search that reads the rows itself reports it too.
+            logger.warning("could not read the rows for the vector index with OID %d: %s", loaded.index.oid, error)
+        finally:
+            self._drop(loaded)
+
+    async def _send_table(self, loaded: _Loaded) -> None:
+        low, commit_ts = keys.prefix(loaded.storage, 0), loaded.changed_at
+        loaded.is_stale, loaded.since, loaded.read_at = False, commit_ts, self._view.snapshot
+        self._ask(loaded)
+        scan = self._view.store.scan(low, keys.successor(low), loaded.read_at)
+        self._send(messages.BeginScan(loaded.serial))
+        while not scan.done:
+            pairs = await waiting.call(scan.fetch, FETCH_ROWS)
+            await self._send_writes(loaded, [(commit_ts, key, value) for key, value in pairs])
+            await asyncio.sleep(0)
+        self._send(messages.EndScan(loaded.serial, commit_ts))
+
+    async def _send_backlog(self, loaded: _Loaded) -> None:
+        backlog, loaded.backlog, loaded.backlog_bytes = loaded.backlog, [], 0
+        for start in range(0, len(backlog), FETCH_ROWS):
+            if start:
+                await asyncio.sleep(0)
+            loaded.read_at = backlog[start][0]
+            await self._send_writes(loaded, backlog[start : start + FETCH_ROWS])
+
+    async def _send_writes(self, loaded: _Loaded, writes: list[_Write]) -> None:
+        while writes:
+            versions = await waiting.call(self._first_versions, loaded, writes)  # A costly expression waits too.
+            self._send(messages.Change(loaded.serial, versions))
+            assert self._process is not None
+            async with asyncio.timeout(SILENT_SECONDS_MAX):
+                await self._process.channel.drain()
+            if writes := writes[len(versions) :]:
+                await asyncio.sleep(0)
+
+    def _first_versions(self, loaded: _Loaded, writes: list[_Write]) -> list[messages.Version]:
+        """Compute the vectors of at least one of the leading writes, and of as many as a short step allows."""
+        store, fetched = self._view.store, {}
+        if withheld := [(key, commit_ts) for commit_ts, key, value in writes if value == WITHHELD]:
+            assert isinstance(store, RemoteStore)
+            fetched = store.get_at(withheld)
+        versions: list[messages.Version] = []
+        deadline = monotonic() + STEP_SECONDS
+        for commit_ts, key, value in writes:
+            row = fetched.get((key, commit_ts), WITHHELD) if value == WITHHELD else value
+            if row == WITHHELD or (versions and monotonic() > deadline):
+                break
+            versions.append((commit_ts, key[keys.PREFIX_LENGTH :], loaded.vector_of(row) if row else None))
+        return versions
+
+    async def _maintain(self) -> None:
+        """Send the backlogs, and drop the indexes that DDL has dropped or rebuilt. Stop a process that has none."""
+        while self._loaded:
+            if self._unanswered_count and monotonic() - self._heard_at > SILENT_SECONDS_MAX:
+                self._lose("does not answer")
+                return
+            for loaded in [*self._loaded.values()]:
+                found = self._definition(loaded.index.oid)
+                if found is None or (found[0].storage, found[1].index_id) != (loaded.storage, loaded.index.index_id):
+                    self._drop(loaded)
+                elif loaded.backlog:
+                    loaded.has_work.set()
+            await asyncio.sleep(MAINTENANCE_SECONDS)
+        self.stop()
+
+    # ── the process ────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _start(self) -> bool:
+        """Start the process and begin to observe events. Return False if that fails."""
+        try:
+            self._process = ChildProcess.spawn(
+                messages.NODE_CODEC, "frontend.vectors.process", self._bytes_max, environment=os.environ | _ONE_THREAD
+            )
+        except OSError as error:
+            self._lose(f"could not be started: {error}")
+            return False
+        self._feed.observers = (self._applied, *self._feed.observers)  # first, because others resume sessions
+        self._process.channel.watch(self._receive)
+        self._spawn(self._maintain())
+        return True
+
+    def _send(self, request: messages.Request) -> None:
+        if self._process is not None:
+            self._process.channel.send(request)
+
+    def _receive(self) -> None:
+        assert self._process is not None
+        with suppress(BlockingIOError):  # The rest of the message is still to come.
+            self._received(self._process.channel.read()[0])
+
+    def _received(self, reply: messages.Reply | None) -> None:
+        self._heard_at = now = monotonic()
+        if reply is None:
+            self._lose("has ended")
+        elif isinstance(reply, messages.Found):
+            self._unanswered_count -= 1
+            self._answer(reply.number, reply)
+        elif (loaded := next((each for each in self._loaded.values() if each.serial == reply.serial), None)) is None:
+            return
+        elif isinstance(reply, messages.Status):
+            loaded.size_bytes, loaded.pending_count = reply.size_bytes, reply.pending_count
+        else:
+            self._drop(loaded)
+            if reply.lacks_memory:
+                logger.warning(
+                    "vector_index_bytes_max is too small: searches do not use the index with OID %d for %d seconds",
+                    loaded.index.oid,
+                    RETRY_SECONDS,
+                )
+                self._retry_at = {oid: at for oid, at in self._retry_at.items() if at > now}
+                self._retry_at[loaded.index.oid] = now + RETRY_SECONDS
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def _lose(self, what: str) -> None:
+        logger.warning("the Faiss process %s; vector searches compare all rows for %d seconds", what, RESTART_SECONDS)
+        self._retry_at[0] = monotonic() + RESTART_SECONDS
+        self.stop()
+
+    def shed(self) -> bool:
+        """Stop the process and keep it from being started soon. Return whether there was one."""
+        if had_process := self._process is not None:
+            self._retry_at[0] = monotonic() + RETRY_SECONDS
+            self.stop()
+        return had_process
+
+    def stop(self) -> None:
+        """Kill the process and forget all vectors. The searches that wait for it compare all rows."""
+        process, self._process = self._process, None
+        for loaded in [*self._loaded.values()]:
+            self._drop(loaded)
+        for number in [*self._answers]:
+            self._answer(number, None)
+        self._unanswered_count = 0
+        self._feed.observers = tuple(each for each in self._feed.observers if each != self._applied)
+        self._in_large_event.clear()
+        for task in self._tasks:
+            task.cancel()
+        if process is not None:
+            process.kill(partial(logger.debug, "the Faiss process has been stopped"))
+
+    async def close(self) -> None:
+        """Stop the process, and wait until no task reads the storage view."""
+        self.stop()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+
+def _compile(table: Table, index: Index, catalog: Catalog) -> Callable[[bytes], bytes | str | None] | None:
+    """Build `_Loaded.vector_of`, or return None if the index's expressions need a session."""
+    if (bound := indexed_vector(table, index, catalog)) is None:
+        return None
+    context, predicate = plain_context(catalog, table.owner), conjunction(bound.predicate)
+    decode, values_of = table_decoder(table.columns), row_values(table, [bound.key], context)
+    is_covered = None if predicate is None else row_test(table, [predicate], context)
+
+    def vector_of(stored: bytes) -> bytes | str | None:
+        row = decode(stored)
+        try:
+            return values_of(row)[0] if is_covered is None or is_covered(row) else None
+        except SqlError:  # The row has no vector. A search that compares all rows reports the error.
+            return None
+
+    return vector_of
