@@ -19,7 +19,7 @@ RUN apt-get update \
 FROM base AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3-venv
 COPY . /source
-RUN python3 -m venv /opt/boreal && /opt/boreal/bin/pip install --no-cache-dir '/source[analytics,backup]'
+RUN python3 -m venv /opt/boreal && /opt/boreal/bin/pip install --no-cache-dir '/source[analytics,backup,vectors]'
 
 FROM base
 COPY --from=build /opt/boreal /opt/boreal

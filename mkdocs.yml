@@ -53,6 +53,7 @@ nav:
       - docs/guides/history.md
       - docs/guides/as-of.md
       - docs/guides/analytics.md
+      - docs/guides/vectors.md
       - docs/guides/mcp.md
   - Concepts:
       - docs/concepts/transactions.md

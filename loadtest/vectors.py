@@ -3,8 +3,8 @@
     python -m loadtest.vectors --postgresql DIRECTORY
 
 The vectors resemble text embeddings: they have length 1, form overlapping clusters, and lie near a subspace of far
-fewer dimensions. Recall is the share of the 10 rows of a result that are as near as the true 10th. CPU times include all
-of a server's processes. Boreal builds an index after its first search, so its build time includes that search.
+fewer dimensions. Recall is the share of the 10 rows of a result that are as near as the true 10th. CPU times include
+all of a server's processes. Boreal builds an index after its first search, so its build time includes that search.
 """
 
 from __future__ import annotations

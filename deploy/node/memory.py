@@ -1,7 +1,7 @@
 """The bound on a node's memory: the shares of `memory_bytes`, and the guard that enforces it.
 
 Every cache and buffer has a limit of its own, but their number depends on the clients. The guard therefore measures
-what the node and its other processes really use. Above the limit it first stops the DuckDB process, which only has
+what the node and its other processes really use. Above the limit it first stops DuckDB or Faiss, which only have
 copies, then collects garbage, and then ends the statements and sessions that hold the most
 (`frontend.session.protocol.memory_pressure`).
 """

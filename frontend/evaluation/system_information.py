@@ -577,7 +577,7 @@ class SystemInformation(Protocol):
         """Return the node's answer to a request about its columns (`frontend.columnar`), yielding seconds to wait."""
 
     def search_vectors(self, question: Any) -> Generator[float, None, Any]:
-        """Return the candidates from one of the node's vector indexes (`frontend.vectors`), yielding seconds to wait."""
+        """Return the candidates from a vector index of the node (`frontend.vectors`), yielding seconds to wait."""
 
     def end_lsn(self) -> Generator[float, None, int]:
         """Return the end LSN of this node's journal, yielding seconds to wait.

@@ -34,7 +34,7 @@ def elements(value: bytes) -> tuple[float, ...]:
 
 
 def _json_numbers(text: str) -> list[float] | None:
-    """Parse the usual text of a vector, which is JSON, several times as fast as `float` would. Otherwise return None."""
+    """Parse the usual text of a vector, which is JSON, faster than `float` would. Otherwise return None."""
     if _NEGATIVE_ZERO.search(text):  # JSON takes it for an integer, which has no sign.
         return None
     try:

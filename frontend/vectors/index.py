@@ -29,6 +29,8 @@ GRAPH_COST = 40
 """Each result of a graph search costs as much as comparing this many vectors in sequence."""
 VERSION_BYTES = 170
 """The memory of a version apart from its vector, its links and the bytes of its key."""
+ELEMENT_MAX = 1e15
+"""Greater elements are reduced to this, because Faiss fails when a distance overflows."""
 NEVER = 2**63 - 1
 
 _METRICS = {
@@ -161,6 +163,8 @@ class VersionedIndex:
             if not (norm := vector.dot(vector) ** 0.5):
                 return None
             vector = vector / norm if self._definition.metric == "cosine" else vector
+        elif abs(vector).max() > ELEMENT_MAX:
+            vector = vector.clip(-ELEMENT_MAX, ELEMENT_MAX)
         return vector.astype(self._type, copy=False)
 
     def _tail_vectors(self) -> Array:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
@@ -28,29 +28,38 @@ from frontend.offload.tasks import until_done
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_test, row_values
 from frontend.sql.executor.vector_search import Candidates, Question
-from frontend.sql.plan.walk import conjunction
+from frontend.sql.plan.walk import conjunction, references
 from frontend.sql.planner.vector_search import indexed_vector
 from frontend.vectors import messages
 from journal.errors import CorruptData
+from journal.event import RELATION_BYTES
 from journal.remote.shares import WITHHELD
 from storage import waiting
 from storage.catalog.objects import Index, Table
 from storage.encoding import keys
-from storage.encoding.rows import table_decoder
+from storage.encoding.rows import RecordMismatch, heads_decoder
+from storage.mvcc.row_counts import tally_of_summary
+from storage.mvcc.scans import LayerScan
 from storage.ranges.remote_store import RemoteStore
 
 if TYPE_CHECKING:
     from frontend.offload.tasks import TaskRunner
     from journal.event import Event
     from storage.catalog.catalog import Catalog
+    from storage.store import Scan
     from storage.view import StorageView
 
 FETCH_ROWS = 256
+LOOKUP_ROWS = 32
 STEP_SECONDS = 0.002
 BACKLOG_BYTES_MAX = 32 << 20
 """A longer backlog is discarded, and the next search has the table scanned again."""
 WRITE_BYTES = 150
 """The memory of a write in a backlog, apart from its key and value."""
+STAGED_BYTES = 2 << 20
+"""What the scan of a large event's rows counts in a backlog. It keeps RocksDB from deleting files."""
+LARGE_KEYS_MAX = 20_000
+"""If an event that arrives in parts has more rows of a table, the table is scanned again."""
 RETRY_SECONDS = 600.0
 """How long an index that did not fit into memory is not loaded again."""
 RESTART_SECONDS = 60.0
@@ -58,7 +67,6 @@ RESTART_SECONDS = 60.0
 SILENT_SECONDS_MAX = 60.0
 MAINTENANCE_SECONDS = 1.0
 
-_STORAGE_BYTES = 4
 _ONE_THREAD = {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
 
 logger = logging.getLogger(__name__)
@@ -67,36 +75,63 @@ _Write = tuple[int, bytes, bytes]
 """(commit timestamp, row key, stored row or b"" for a deletion or `WITHHELD`)"""
 
 
+class _Staged(NamedTuple):
+    """The rows of a large event, which the storage view has instead of the event."""
+
+    commit_ts: int
+    scan: Scan
+
+
+def _first_ts(item: list[_Write] | _Staged) -> int:
+    return item.commit_ts if isinstance(item, _Staged) else item[0][0]
+
+
 @dataclass(eq=False)
 class _Loaded:
     """An index that the process has, or is being sent.
 
     Attributes:
-        vector_of: Returns the indexed value of a stored row, or None.
         since: The oldest snapshot that the index can serve.
         changed_at: The commit timestamp of the table's last change, or of a later event.
         sent_at: The value of `changed_at` up to which the process has all changes.
         read_at: The snapshot that the feeder is reading, if any.
         is_stale: Some changes are not in the backlog, so the table must be scanned.
+        large_keys: The rows that the parts of an unfinished event have written, or None if they are not all known.
         waiting: The searches that wait for the feeder, by number.
+        vector_of: Returns the indexed value of a stored row, or None. It was compiled for `catalog`.
     """
 
     index: Index
     storage: int
     serial: int
-    vector_of: Callable[[bytes], bytes | str | None]
     since: int
     changed_at: int
     sent_at: int = -1
     read_at: int | None = None
     is_stale: bool = True
-    backlog: list[_Write] = field(default_factory=list)
+    backlog: list[list[_Write] | _Staged] = field(default_factory=list)
     backlog_bytes: int = 0
+    large_keys: set[bytes] | None = field(default_factory=set)
     waiting: dict[int, Question] = field(default_factory=dict)
     has_work: asyncio.Event = field(default_factory=asyncio.Event)
     feeder: asyncio.Task[None] | None = None
+    catalog: Catalog | None = None
+    vector_of: Callable[[bytes], bytes | str | None] | None = None
     size_bytes: int = 0
     pending_count: int = 0
+
+    def add(self, change: _Write | _Staged, size_bytes: int) -> None:
+        """Append a change to the backlog, and wake the feeder when a batch is complete."""
+        self.changed_at, last = change[0], self.backlog[-1] if self.backlog else None
+        self.backlog_bytes += size_bytes
+        if self.is_stale or self.backlog_bytes > BACKLOG_BYTES_MAX:
+            self.mark_stale(change[0])
+        elif isinstance(change, _Staged) or not isinstance(last, list) or len(last) == FETCH_ROWS:
+            self.backlog.append(change if isinstance(change, _Staged) else [change])
+            if last is not None:
+                self.has_work.set()
+        else:
+            last.append(change)
 
     def mark_stale(self, commit_ts: int) -> None:
         """Note that the table has changed in unknown ways."""
@@ -121,7 +156,6 @@ class VectorStore:
         self._bytes_max = bytes_max
         self._loaded: dict[int, _Loaded] = {}  # by the index's OID
         self._by_prefix: dict[bytes, list[_Loaded]] = {}  # by the key prefix of the table's rows
-        self._in_large_event: set[bytes] = set()  # the storage ids that its parts have written so far
         self._retry_at: dict[int, float] = {}  # by the index's OID, or 0 for all
         self._numbers = count(1)
         self._process: ChildProcess | None = None
@@ -149,7 +183,7 @@ class VectorStore:
         """Return the oldest snapshot that a feeder may still read, or else the newest snapshot."""
         loaded = self._loaded.values()
         reading = [each.read_at for each in loaded if each.read_at is not None]
-        return min([self._view.snapshot, *reading, *[each.backlog[0][0] for each in loaded if each.backlog]])
+        return min([self._view.snapshot, *reading, *[_first_ts(each.backlog[0]) for each in loaded if each.backlog]])
 
     # ── searches ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -204,19 +238,16 @@ class VectorStore:
         loaded = self._loaded.get(question.index)
         if loaded is not None and (loaded.storage, loaded.index.index_id) == wanted:
             return loaded
-        found = self._definition(question.index)
-        if found is None or (found[0].storage, found[1].index_id) != wanted or view.is_within_event:
+        if (found := self._definition(question.index, *wanted)) is None or view.is_within_event:
             return None
-        table, index = found
+        catalog, table, index = found
         if max(self._retry_at.get(each, 0.0) for each in (0, index.oid)) > monotonic():
             return None
-        catalog = next(each for each in view.catalogs.by_database.values() if index.oid in each.objects)
-        vector_of = _compile(table, index, catalog)
-        if vector_of is None or (self._process is None and not self._start()):
+        if self._process is None and not self._start():
             return None
         if loaded is not None:
             self._drop(loaded)
-        loaded = _Loaded(index, table.storage, next(self._numbers), vector_of, view.snapshot, view.snapshot)
+        loaded = _Loaded(index, table.storage, next(self._numbers), view.snapshot, view.snapshot)
         self._loaded[index.oid] = loaded
         self._by_prefix.setdefault(keys.prefix(table.storage, 0), []).append(loaded)
         options = {name: round(float(value)) for name, value in index.options.items()}
@@ -225,11 +256,20 @@ class VectorStore:
         loaded.feeder = self._spawn(self._feed_index(loaded))
         return loaded
 
-    def _definition(self, oid: int) -> tuple[Table, Index] | None:
-        """Return the newest committed definition of an index and its table."""
-        index = self._view.catalogs.find(oid)
-        table = self._view.catalogs.find(index.table) if isinstance(index, Index) else None
-        return (table, index) if isinstance(table, Table) and isinstance(index, Index) else None
+    def _definition(self, oid: int, storage: int, index_id: int) -> tuple[Catalog, Table, Index] | None:
+        """Return the newest committed definition of an index, or None if it has been dropped or rebuilt."""
+        for catalog in self._view.catalogs.by_database.values():
+            if isinstance(index := catalog.objects.get(oid), Index):
+                table = catalog.table(index.table)
+                return (catalog, table, index) if (table.storage, index.index_id) == (storage, index_id) else None
+        return None
+
+    def _follow_catalog(self, loaded: _Loaded) -> bool:
+        """Compile `vector_of` for the newest catalog, whose types new rows may use. Return False if that fails."""
+        found = self._definition(loaded.index.oid, loaded.storage, loaded.index.index_id)
+        if found is not None and found[0] is not loaded.catalog:
+            loaded.catalog, loaded.vector_of = found[0], _compile(*found)
+        return found is not None and loaded.vector_of is not None
 
     def _drop(self, loaded: _Loaded) -> None:
         if self._loaded.get(loaded.index.oid) is loaded:
@@ -244,32 +284,38 @@ class VectorStore:
                 self._answer(number, None)
 
     def _applied(self, events: Sequence[Event]) -> None:
-        """Add the writes of events to the backlogs. A large event does not list its rows, and needs a scan."""
-        by_prefix, layers = self._by_prefix, self._view.store.layers
+        """Add the writes of events to the backlogs. This observes the feed."""
+        store, by_prefix = self._view.store, self._by_prefix
         for event in events:
-            if event.more or event.part:
-                self._in_large_event.update([key[:_STORAGE_BYTES] for key, _, _ in event.writes])
-                if event.more:
-                    continue
-            else:
-                for key, value, _ in event.writes:
-                    for loaded in by_prefix.get(key[: keys.PREFIX_LENGTH], ()):
-                        loaded.changed_at = event.commit_ts
-                        loaded.backlog.append((event.commit_ts, key, value))
-                        loaded.backlog_bytes += WRITE_BYTES + len(key) + len(value)
-                        if loaded.is_stale or loaded.backlog_bytes > BACKLOG_BYTES_MAX:
-                            loaded.mark_stale(event.commit_ts)
-                        elif len(loaded.backlog) == FETCH_ROWS:
-                            loaded.has_work.set()
-            layer = layers[0] if layers and layers[0].commit_ts == event.commit_ts else None
-            if layer is not None or self._in_large_event:
+            if store.layers and (layer := store.layers[0]).commit_ts == event.commit_ts:
                 for low, indexes in by_prefix.items():
-                    if low[:_STORAGE_BYTES] in self._in_large_event or (
-                        layer and layer.holds(low, keys.successor(low))
-                    ):
-                        for loaded in indexes:
-                            loaded.mark_stale(event.commit_ts)
-                self._in_large_event.clear()
+                    for loaded in indexes if layer.holds(low, high := keys.successor(low)) else ():
+                        scan = LayerScan(store.database, layer, None, low, high, event.commit_ts, reverse=False)
+                        loaded.add(_Staged(event.commit_ts, scan), STAGED_BYTES)
+            if event.more or event.part:
+                self._take_part(event)
+                continue
+            for key, value, _ in event.writes:
+                for loaded in by_prefix.get(key[: keys.PREFIX_LENGTH], ()):
+                    loaded.add((event.commit_ts, key, value), WRITE_BYTES + len(key) + len(value))
+
+    def _take_part(self, event: Event) -> None:
+        """Collect the row keys of a large event until its last part. A gateway gets no values, and perhaps no keys."""
+        counted = tally_of_summary([write for write in event.writes if len(write[0]) == RELATION_BYTES])
+        for low, indexes in self._by_prefix.items():
+            written = [key for key, _, _ in event.writes if key.startswith(low)]
+            for loaded in indexes:
+                if loaded.large_keys is not None:
+                    loaded.large_keys.update(written)
+                    is_counted = any(key[:RELATION_BYTES] == low[:RELATION_BYTES] for key in counted)
+                    if is_counted or len(loaded.large_keys) > LARGE_KEYS_MAX:
+                        loaded.large_keys = None
+                if not event.more:
+                    if loaded.large_keys is None:
+                        loaded.mark_stale(event.commit_ts)
+                    for key in loaded.large_keys or ():
+                        loaded.add((event.commit_ts, key, WITHHELD), WRITE_BYTES + len(key))
+                    loaded.large_keys = set()
 
     async def _feed_index(self, loaded: _Loaded) -> None:
         """Send an index's changes whenever there is work. Only a search is worth a scan of the table."""
@@ -277,6 +323,8 @@ class VectorStore:
             while True:
                 await loaded.has_work.wait()
                 loaded.has_work.clear()
+                if not self._follow_catalog(loaded):
+                    return
                 changed_at = loaded.changed_at
                 if not loaded.is_stale:
                     await self._send_backlog(loaded)
@@ -288,7 +336,7 @@ class VectorStore:
                 self._ask(loaded)
         except TimeoutError:
             self._lose("does not take changes")
-        except (CorruptData, waiting.ReadFailed) as error:  # A search that reads the rows itself reports it too.
+        except (CorruptData, RecordMismatch, waiting.ReadFailed) as error:  # An exact search reports it too.
             logger.warning("could not read the rows for the vector index with OID %d: %s", loaded.index.oid, error)
         finally:
             self._drop(loaded)
@@ -297,21 +345,26 @@ class VectorStore:
         low, commit_ts = keys.prefix(loaded.storage, 0), loaded.changed_at
         loaded.is_stale, loaded.since, loaded.read_at = False, commit_ts, self._view.snapshot
         self._ask(loaded)
-        scan = self._view.store.scan(low, keys.successor(low), loaded.read_at)
         self._send(messages.BeginScan(loaded.serial))
+        await self._send_scan(loaded, commit_ts, self._view.store.scan(low, keys.successor(low), loaded.read_at))
+        self._send(messages.EndScan(loaded.serial, commit_ts))
+
+    async def _send_scan(self, loaded: _Loaded, commit_ts: int, scan: Scan) -> None:
         while not scan.done:
             pairs = await waiting.call(scan.fetch, FETCH_ROWS)
             await self._send_writes(loaded, [(commit_ts, key, value) for key, value in pairs])
             await asyncio.sleep(0)
-        self._send(messages.EndScan(loaded.serial, commit_ts))
 
     async def _send_backlog(self, loaded: _Loaded) -> None:
         backlog, loaded.backlog, loaded.backlog_bytes = loaded.backlog, [], 0
-        for start in range(0, len(backlog), FETCH_ROWS):
-            if start:
+        for item in backlog:
+            loaded.read_at = _first_ts(item)
+            if isinstance(item, _Staged):
+                await self._send_scan(loaded, *item)
+            else:
+                await self._send_writes(loaded, item)
+            if item is not backlog[-1]:
                 await asyncio.sleep(0)
-            loaded.read_at = backlog[start][0]
-            await self._send_writes(loaded, backlog[start : start + FETCH_ROWS])
 
     async def _send_writes(self, loaded: _Loaded, writes: list[_Write]) -> None:
         while writes:
@@ -325,10 +378,13 @@ class VectorStore:
 
     def _first_versions(self, loaded: _Loaded, writes: list[_Write]) -> list[messages.Version]:
         """Compute the vectors of at least one of the leading writes, and of as many as a short step allows."""
+        assert loaded.vector_of is not None
         store, fetched = self._view.store, {}
-        if withheld := [(key, commit_ts) for commit_ts, key, value in writes if value == WITHHELD]:
-            assert isinstance(store, RemoteStore)
+        withheld = [(key, commit_ts) for commit_ts, key, value in writes if value == WITHHELD]
+        if withheld and isinstance(store, RemoteStore):
             fetched = store.get_at(withheld)
+        elif withheld:
+            fetched = {each: store.get(*each) for each in withheld[:LOOKUP_ROWS]}
         versions: list[messages.Version] = []
         deadline = monotonic() + STEP_SECONDS
         for commit_ts, key, value in writes:
@@ -345,8 +401,7 @@ class VectorStore:
                 self._lose("does not answer")
                 return
             for loaded in [*self._loaded.values()]:
-                found = self._definition(loaded.index.oid)
-                if found is None or (found[0].storage, found[1].index_id) != (loaded.storage, loaded.index.index_id):
+                if self._definition(loaded.index.oid, loaded.storage, loaded.index.index_id) is None:
                     self._drop(loaded)
                 elif loaded.backlog:
                     loaded.has_work.set()
@@ -427,7 +482,6 @@ class VectorStore:
             self._answer(number, None)
         self._unanswered_count = 0
         self._feed.observers = tuple(each for each in self._feed.observers if each != self._applied)
-        self._in_large_event.clear()
         for task in self._tasks:
             task.cancel()
         if process is not None:
@@ -440,16 +494,17 @@ class VectorStore:
             await asyncio.wait(self._tasks)
 
 
-def _compile(table: Table, index: Index, catalog: Catalog) -> Callable[[bytes], bytes | str | None] | None:
+def _compile(catalog: Catalog, table: Table, index: Index) -> Callable[[bytes], bytes | str | None] | None:
     """Build `_Loaded.vector_of`, or return None if the index's expressions need a session."""
     if (bound := indexed_vector(table, index, catalog)) is None:
         return None
     context, predicate = plain_context(catalog, table.owner), conjunction(bound.predicate)
-    decode, values_of = table_decoder(table.columns), row_values(table, [bound.key], context)
+    decode = heads_decoder(table.columns, references((bound.key, bound.predicate)))
+    values_of = row_values(table, [bound.key], context)
     is_covered = None if predicate is None else row_test(table, [predicate], context)
 
     def vector_of(stored: bytes) -> bytes | str | None:
-        row = decode(stored)
+        (row,) = decode([stored])
         try:
             return values_of(row)[0] if is_covered is None or is_covered(row) else None
         except SqlError:  # The row has no vector. A search that compares all rows reports the error.

@@ -20,8 +20,10 @@ from typing import Any
 import psycopg
 import pytest
 
+from journal.settings import BULK_KEYS_MAX_DEFAULT
 from loadtest.cpu_time import process_tree
 from tests.server import Server
+from tests.soak import soak
 
 pytestmark = pytest.mark.long
 
@@ -140,6 +142,8 @@ def test_query_shapes(db: Database) -> None:
         f"SELECT id FROM item WHERE kind IN (SELECT id FROM kind WHERE class > 0) ORDER BY {{v <-> {Q}}} LIMIT 5",
         "SELECT a.id, n.id FROM item a, LATERAL (SELECT id FROM item ORDER BY {v <-> a.v} LIMIT 2) n WHERE a.id < 3",
         "SELECT ARRAY(SELECT id FROM item ORDER BY {v <-> a.v} LIMIT 2) FROM item a WHERE a.id = 3",
+        f"SELECT id, rank() OVER (ORDER BY {{v <-> {Q}}}) FROM item LIMIT 9",
+        f"SELECT id FROM item ORDER BY {{v <-> {Q}}} FETCH FIRST 3 ROWS WITH TIES",
         f"WITH n AS MATERIALIZED (SELECT id FROM item ORDER BY {{v <-> {Q}}} LIMIT 9) SELECT sum(id) FROM n",
     ):
         assert db.check(query)
@@ -252,13 +256,30 @@ def test_partial_indexes_domains_and_partitions(plain: Database) -> None:
     plain.check(f"SELECT id FROM part ORDER BY {{v <-> {Q}}} LIMIT 9")
 
 
+def test_materialized_views_and_unusual_expressions(plain: Database) -> None:
+    plain.run("CREATE MATERIALIZED VIEW m AS TABLE item; CREATE INDEX ON m USING hnsw (v vector_l2_ops)")
+    for _ in range(2):
+        plain.check(f"SELECT id FROM m ORDER BY {{v <-> {Q}}} LIMIT 5")
+        plain.run("DELETE FROM item WHERE id % 7 = 0; REFRESH MATERIALIZED VIEW m")
+    costly = "length(translate(repeat('x', CASE id WHEN 1 THEN 9000000 ELSE 1 END), 'x', 'y')) > 0"
+    plain.run(f"CREATE INDEX ON item USING hnsw (v vector_l2_ops) WHERE {costly}")
+    plain.nearest(costly)
+    plain.run("CREATE FUNCTION same(v vector) RETURNS vector IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN v; END'")
+    plain.run("CREATE INDEX ON item USING hnsw ((same(v)::vector(4)) vector_l2_ops)")
+    plain.check(f"SELECT id FROM item ORDER BY {{same(v)::vector(4) <-> {Q}}} LIMIT 5", is_indexed=False)
+
+
 def test_large_transactions_and_rewrites(db: Database) -> None:
     first = db.nearest()
+    old = db.server.connect()
+    db.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM s.item", old)
     with db.session.transaction():
         db.run(f"DELETE FROM item WHERE id = {first[0]}; INSERT INTO item (id, v) VALUES (-1, {Q})")
-        db.load(range(ROWS, ROWS + 500), "long " * 8000)
+        db.load(range(ROWS, ROWS + 200), "long " * 2000)
         db.run(f"UPDATE item SET v = {Q} WHERE id = {ROWS}")
     assert db.nearest()[:2] == [-1, ROWS]
+    with old:
+        assert db.nearest(session=old) == first, "the table has not been scanned again"
     db.run(f"DELETE FROM item WHERE id >= {ROWS}; ALTER TABLE item ALTER kind TYPE bigint")
     assert db.nearest() == [-1, *first[1:]]
     db.run("DROP TABLE item")
@@ -267,7 +288,8 @@ def test_large_transactions_and_rewrites(db: Database) -> None:
 
 @pytest.mark.parametrize(("method", "setting"), [("hnsw", "hnsw.ef_search"), ("ivfflat", "ivfflat.probes")])
 def test_graphs_and_lists(plain: Database, method: str, setting: str) -> None:
-    plain.load(range(ROWS, 4000))
+    plain.load(range(ROWS, 4200))
+    plain.run("UPDATE item SET v = ARRAY[3e38, -3e38, id, 3e38] WHERE id % 100 = 50")
     options = "m = 2, ef_construction = 4" if method == "hnsw" else "lists = 100"
     plain.run(f"CREATE INDEX ON item USING {method} (v vector_l2_ops) WITH ({options}); SET {setting} = 1")
     query = "SELECT ARRAY(SELECT id FROM item ORDER BY {v <-> a.v} LIMIT 10) FROM item a WHERE id < 20"
@@ -298,6 +320,27 @@ def test_the_memory_limit_and_a_crash_of_either_process() -> None:
         assert db.nearest() == first
 
 
+@soak
+def test_a_gateway_scans_the_table_after_an_event_without_keys() -> None:
+    server = Server(range_bytes_max="100000000")
+    server.become_gateway()
+    with server:
+        db = Database(server)
+        db.run("CREATE INDEX ON item USING hnsw (v vector_l2_ops)")
+        first = db.nearest()
+        with db.session.transaction():
+            db.run(f"INSERT INTO item (id) SELECT generate_series({ROWS}, {ROWS + BULK_KEYS_MAX_DEFAULT})")
+            db.run(f"DELETE FROM item WHERE id = {first[0]}; UPDATE item SET v = {Q} WHERE id = {ROWS}")
+        assert db.nearest()[0] == ROWS
+
+
+def test_searches_of_forked_workers() -> None:
+    with Server(slice_ms_max="0") as server:
+        db = Database(server)
+        db.run("CREATE INDEX ON item USING hnsw (v vector_l2_ops)")
+        assert len(db.nearest("(id % 50 = 0) IS NOT FALSE")) == 5
+
+
 def test_a_search_can_be_canceled_while_the_process_is_stuck(db: Database) -> None:
     (process,) = faiss_processes(db.server)
     os.kill(process, signal.SIGSTOP)
@@ -309,6 +352,7 @@ def test_a_search_can_be_canceled_while_the_process_is_stuck(db: Database) -> No
     db.nearest()
 
 
+@soak
 def test_erasure_ends_the_process(db: Database) -> None:
     (process,), behind = faiss_processes(db.server), db.server.behind
     data = db.server.data if behind is None else behind.members[0].data

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from frontend.sql.compiler.codegen import Scope
+from frontend.sql.compiler.codegen import WORK_MAX, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.scans import row_emitter
 from frontend.sql.executor.vector_search import Search
@@ -51,7 +51,7 @@ def _produce_scan(pipe: Pipeline, node: VectorScan, scope: Scope, needed: Needed
                 function.line(f"yield {chunk}")
                 function.line("continue")
         emit(chunk, scope)
-        function.yield_point()
+        function.counted_yield_point(str(WORK_MAX))  # every second chunk, since most searches have only one
 
 
 PRODUCERS: dict[type, Any] = {VectorSearch: _produce_search, VectorScan: _produce_scan}

@@ -29,4 +29,4 @@ class VectorScan(Scan):
 
 @plan_node
 class VectorSearch(Limit):
-    """A limit that makes the `VectorScan` below it end after `count` rows have arrived. It passes on any further rows."""
+    """A limit that makes the `VectorScan` below it end after `count` rows have arrived. Further rows pass too."""

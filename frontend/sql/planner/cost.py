@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
+from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.sql.binder.collations import is_key
 from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.executor.values import flattened
@@ -59,7 +60,7 @@ from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Table
+from storage.catalog.objects import Index, Table
 
 FUNCTION_ROWS = 100.0
 REPEATED_ROWS = 1000.0  # assumed for VALUES whose rows are supplied with the parameters
@@ -266,7 +267,8 @@ class Estimates(SelectivityEstimator):
             return default if share is None else share
         table, attribute = origin
         statistics = self.statistics
-        if len(self.scans) == 1 and len(self.shapes(self.scans[0])) <= bool(table.row_key):
+        is_simple = len(self.scans) == 1 and len(self.shapes(self.scans[0])) <= bool(table.row_key)
+        if is_simple and not self._has_vector_index(table):
             return default  # no estimate can change the plan
 
         def measure_now(*arguments: Any) -> float | None:
@@ -275,6 +277,10 @@ class Estimates(SelectivityEstimator):
 
         subject = kind, table.storage, attribute
         return min(self.probes.estimate(subject, values, measure_now, default, FEW_ROWS / statistics.rows(table)), 1.0)
+
+    def _has_vector_index(self, table: Table) -> bool:
+        indexes = () if self.catalog is None else map(self.catalog.objects.get, table.indexes)
+        return any(isinstance(index, Index) and index.method in VECTOR_METHODS for index in indexes)
 
     def equal(self, key: logical.Expression, value: logical.Expression | None) -> float:
         """Estimate the fraction of rows in which `key` equals `value`, or is NULL if `value` is None."""

@@ -491,13 +491,13 @@ class Planner(JoinPlanner):
             planned = self._partly(source, wanted)
         elif not node.with_ties:
             planned = self._sort(source, wanted)
-            if source.keys[0].expression.type == oids.FLOAT8:
-                planned = with_vector_search(self, node, planned, self._ordered)
         else:
             planned = self._sort(source, wanted) if ENABLED.early_stop else self._others(source)
             keys = self.expressions(source.keys)
             if not isinstance(planned, logical.Sort) or planned.keys != keys:  # the limit detects ties by these keys
                 planned = PresortedSort(columns=source.columns, input=planned, keys=keys, presorted=len(keys))
+        if type(planned) is logical.Sort and planned.keys[0].expression.type == oids.FLOAT8:
+            planned = with_vector_search(self, node, planned, self._ordered)
         plans: list[logical.Plan] = [replace(node, input=planned, count=count, offset=offset)]
         cut = self._cut(node)
         if cut is not None:

@@ -83,7 +83,8 @@ def with_vector_search(
         ordered: Plans a node so that its rows have an order, given the number of rows that are wanted.
     """
     sort = limit.input
-    assert isinstance(sort, logical.Sort)
+    if not isinstance(sort, logical.Sort) or limit.counts_peers_once:
+        return exact
     first = sort.keys[0]
     indexes = [bound for scan in walk.find(sort, logical.Scan) for _, bound in _indexes_over(planner, scan)]
     if first.descending or first.nulls_first or not indexes:

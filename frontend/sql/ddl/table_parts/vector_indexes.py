@@ -1,7 +1,7 @@
 """Checks of pgvector's hnsw and ivfflat indexes.
 
-These indexes have no entries in the journal. Each node computes them from the rows (`frontend.vectors`). The definitions
-are checked as pgvector checks them, so that a dump loads into PostgreSQL.
+These indexes have no entries in the journal. Each node computes them from the rows (`frontend.vectors`). The
+definitions are checked as pgvector checks them, so that a dump loads into PostgreSQL.
 """
 
 from __future__ import annotations
