@@ -21,6 +21,7 @@ from frontend.types.interface import TypeBehavior, malformed_binary
 DIMENSIONS_MAX = 6
 ELEMENTS_MAX = 134_217_727
 """Maximum number of elements in an array (PostgreSQL's MaxArraySize). Exceeding it raises 54000."""
+_NUMBERS = re.compile(r"\{[-+.,0-9eE]{1,500000}\}")
 _BOUNDS = re.compile(r"[ \t\n\v\f\r]*\[([+-]?[0-9]+)(?::([+-]?[0-9]+))?\]")
 
 
@@ -40,6 +41,8 @@ def parse_array(
 
     Raises 22P02 for a malformed literal and 0A000 for a lower bound other than 1.
     """
+    if delimiter == "," and _NUMBERS.fullmatch(text) and all(texts := text[1:-1].split(",")):
+        return [*map(element, texts)]  # Drivers send embeddings in this form.
     position = 0
     bounds: list[tuple[int, int]] = []
     while (match := _BOUNDS.match(text, position)) is not None:

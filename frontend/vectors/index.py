@@ -224,17 +224,26 @@ class VersionedIndex:
             # Old versions take up places in the search's queue.
             breadth = max(request.breadth, count) * len(self._keys) // max(len(self._newest), 1)
             if breadth * GRAPH_COST > self._built_count:
-                return _found(structure.storage.search(query, count, params=faiss.SearchParameters(sel=selector)))
-            parameters = faiss.SearchParametersHNSW(sel=selector, efSearch=breadth)
+                return _found(
+                    structure.storage.search(query, count, params=_parameters(faiss.SearchParameters, sel=selector))
+                )
+            parameters = _parameters(faiss.SearchParametersHNSW, sel=selector, efSearch=breadth)
             return _found(structure.search(query, count, params=parameters))
         probes, probes_max = request.breadth, min(request.probes_max, structure.nlist)
         while True:
             found = _found(
-                structure.search(query, count, params=faiss.SearchParametersIVF(sel=selector, nprobe=probes))
+                structure.search(
+                    query, count, params=_parameters(faiss.SearchParametersIVF, sel=selector, nprobe=probes)
+                )
             )
             if len(found[0]) == count or probes >= probes_max:
                 return found
             probes = min(2 * probes, probes_max)
+
+
+def _parameters(kind: Any, **values: object) -> Any:
+    """Create search parameters. Faiss's type stubs lack the keywords of their constructors."""
+    return kind(**values)
 
 
 def _found(result: tuple[Array, Array]) -> tuple[Array, Array]:

@@ -235,10 +235,10 @@ class VectorStore:
     def _provide(self, question: Question) -> _Loaded | None:
         """Return the index of a search, after starting to load it if necessary, or None if that is impossible."""
         view, wanted = self._view, (question.storage, question.index_id)
-        loaded = self._loaded.get(question.index)
+        loaded = self._loaded.get(question.oid)
         if loaded is not None and (loaded.storage, loaded.index.index_id) == wanted:
             return loaded
-        if (found := self._definition(question.index, *wanted)) is None or view.is_within_event:
+        if (found := self._definition(question.oid, *wanted)) is None or view.is_within_event:
             return None
         catalog, table, index = found
         if max(self._retry_at.get(each, 0.0) for each in (0, index.oid)) > monotonic():

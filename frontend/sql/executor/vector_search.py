@@ -31,9 +31,9 @@ Pairs = Iterable[tuple[bytes, bytes]]
 
 
 class Question(NamedTuple):
-    """A request for candidates from the index with the OID `index`. See `frontend.vectors.messages.Search`."""
+    """A request for candidates from the index with the OID `oid`. See `frontend.vectors.messages.Search`."""
 
-    index: int
+    oid: int
     index_id: int
     storage: int
     metric: str
