@@ -101,6 +101,7 @@ WRONG_VALUES = {
     "authentication_seconds": 0,
     "cache_bytes": "much",
     "analytics_bytes_max": -1,
+    "vector_index_bytes_max": -1,
     "copies_max": -1,
     "copy_bytes_max": 0,
     "slice_ms_max": -1,

@@ -14,6 +14,8 @@ import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +25,7 @@ import pytest
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 from loadtest.cpu_time import process_tree
 from tests.server import Server
-from tests.soak import soak
+from tests.soak import SOAK, soak
 
 pytestmark = pytest.mark.long
 
@@ -318,6 +320,33 @@ def test_the_memory_limit_and_a_crash_of_either_process() -> None:
         server.start()
         db.session = server.connect()
         assert db.nearest() == first
+
+
+def test_searches_during_the_writes_of_another_node(db: Database) -> None:
+    """A gateway is not sent the long rows that another gateway writes. Every fifth write is a large transaction."""
+    behind = db.server.behind
+    other = db.server if behind is None else behind.new_gateway()
+
+    def write(session: Connection) -> None:
+        generator = random.Random(2)
+        for number in range(300 if SOAK else 30):
+            vector = [generator.gauss(0, 1) for _ in range(4)]
+            db.run(
+                f"UPDATE s.item SET v = '{vector}'::vector * '[0.1,0.1,0.1,0.1]' + {Q} WHERE id = {number % 7}; "
+                f"DELETE FROM s.item WHERE id = {-number + 3} AND id < 0; "
+                f"INSERT INTO s.item VALUES ({-number - 1}, 0, '{vector}'::vector * '[0.1,0.1,0.1,0.1]' + {Q}, NULL, "
+                f"repeat('x', {600_000 if number % 5 == 0 else 100}))",
+                session,
+            )
+
+    with nullcontext() if behind is None else other, other.connect() as session, ThreadPoolExecutor(1) as pool:
+        writing, is_last = pool.submit(write, session), False
+        while not is_last:
+            is_last = writing.done()
+            db.run("BEGIN ISOLATION LEVEL REPEATABLE READ")
+            db.nearest()
+            db.run("COMMIT")
+        writing.result()
 
 
 @soak
