@@ -192,6 +192,8 @@ LARGE = {
     "hstore": [_listed("i || '=>1'", ","), _repeated("a", "a=>")],
     "ltree": ["repeat('a.', least(#N, 65000)) || 'a'"],
     "lquery": ["repeat('*.a.', least(#N / 4, 30000)) || 'b'", _repeated("a|", after="b")],
+    "ltxtquery": [_repeated("a%|", after="b"), _repeated("!", after="a"), _nested("(", "a", ")")],
+    "query_int": [_repeated("1&", after="1"), _repeated("!", after="1"), _listed("i::text", "|")],
     "nummultirange": [_listed("'[' || i || ',' || i || ']'", ",", "{", "}")],
     "numrange": [f"'[0,' || {number} || ']'" for number in _NUMBERS],
 }

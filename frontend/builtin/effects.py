@@ -36,7 +36,7 @@ WITHOUT_EFFECTS = frozenset({
     "array_sample", "array_shuffle", "clock_timestamp", "gen_random_uuid", "pg_sleep", "pg_sleep_for", "pg_sleep_until",
     "pgcrypto.gen_random_bytes", "pgcrypto.gen_random_uuid", "pgcrypto.gen_salt", "pgcrypto.pgp_sym_encrypt",
     "pgcrypto.pgp_sym_encrypt_bytea", "random", "random_normal", "setseed", "timeofday", "uuid-ossp.uuid_generate_v1",
-    "uuid-ossp.uuid_generate_v1mc", "uuid-ossp.uuid_generate_v4", "uuidv4", "uuidv7",
+    "uuid-ossp.uuid_generate_v1mc", "uuid-ossp.uuid_generate_v4", "uuidv4", "uuidv7", "tablefunc.normal_rand",
     # The session's own state. Connection pools release advisory locks, of which a read-only session has none.
     "current_query", "currval", "inet_client_addr", "inet_client_port", "lastval", "pg_advisory_unlock",
     "pg_advisory_unlock_all", "pg_advisory_unlock_shared", "pg_listening_channels", "pg_trgm.set_limit", "set_config",

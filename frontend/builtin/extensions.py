@@ -5,15 +5,27 @@ that have the extension installed (`frontend.builtin.installed_extensions`). Cal
 `frontend/sql/functions` raises an error that names it. Their OIDs are below the range of user objects, so they are the
 same in every database.
 
-Some extensions have no functions, because Boreal already provides their feature. For example, btree_gin needs none
-since any column can be part of a GIN index.
+Stored definitions contain the OIDs of functions, so only append to a list whose OIDs follow from positions.
+tests/compat/test_contrib.py compares the members of each extension with PostgreSQL's.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from storage.catalog.type_oids import CITEXT_OID, HALFVEC_OID, HSTORE_OID, LQUERY_OID, LTREE_OID, VECTOR_OID
+from storage.catalog.type_oids import (
+    CITEXT_OID,
+    HALFVEC_OID,
+    HSTORE_OID,
+    LQUERY_OID,
+    LTREE_OID,
+    LTXTQUERY_OID,
+    QUERY_INT_OID,
+    VECTOR_OID,
+)
+
+FORMAT_6_FUNCTIONS = range(13300, 13900)
+"""The OIDs of the functions and operators that nodes of earlier formats lack (`frontend.sql.ddl.format_gate`)."""
 
 
 class ExtensionFunction(NamedTuple):
@@ -62,7 +74,8 @@ class AvailableExtension(NamedTuple):
     """An extension that can be installed.
 
     `release` is the default_version of its control file. `schema` is the schema that it must be installed in, or None
-    for any.
+    for any. `missing` is a regular expression for the names of the functions and types that PostgreSQL's extension also
+    has. Most of them serve only its index methods. Only a superuser may install an extension that is not trusted.
     """
 
     name: str
@@ -72,10 +85,24 @@ class AvailableExtension(NamedTuple):
     operators: tuple[ExtensionOperator, ...] = ()
     relocatable: bool = True
     schema: str | None = None
-    operator_classes: tuple[str, ...] = ()
     types: tuple[tuple[str, int], ...] = ()
     casts: tuple[ExtensionCast, ...] = ()
     views: tuple[tuple[str, str], ...] = ()  # (name, query); readable by all roles
+    missing: str = ""
+    is_trusted: bool = True
+
+
+def _members(first_oid: int, table: str) -> tuple[tuple[ExtensionFunction, ...], tuple[ExtensionOperator, ...]]:
+    """Return immutable functions and their operators, given as "signature result operator …" between semicolons."""
+    functions: list[ExtensionFunction] = []
+    operators: list[ExtensionOperator] = []
+    for signature, result, *symbols in map(str.split, table.split(";")):
+        functions.append(ExtensionFunction(first_oid + len(functions), signature, result))
+        name, _, arguments = signature[:-1].partition("(")
+        for symbol in symbols:
+            left, _, right = arguments.rpartition(",")
+            operators.append(ExtensionOperator(first_oid + len(operators), symbol, name, "", left, right))
+    return tuple(functions), tuple(operators)
 
 
 _STATEMENT_COLUMNS = (
@@ -102,6 +129,9 @@ _STATEMENTS = (
     ),
     ExtensionFunction(15951, "pg_stat_statements_reset()", "void", "v"),
     ExtensionFunction(15952, "pg_stat_statements_reset(oid,oid,int8)", "void", "v", ("userid", "dbid", "queryid")),
+    ExtensionFunction(
+        13300, "pg_stat_statements_info()", "record", "v", columns=(("dealloc", "int8"), ("stats_reset", "timestamptz"))
+    ),
 )
 
 _PGCRYPTO = (
@@ -140,7 +170,11 @@ _PGCRYPTO = (
     ExtensionFunction(15632, "armor(bytea)", "text"),
     ExtensionFunction(15633, "armor(bytea,_text,_text)", "text"),
     ExtensionFunction(15634, "dearmor(text)", "bytea"),
-)
+    ExtensionFunction(
+        13301, "pgp_armor_headers(text)", "record", "i", ("",), returns_set=True,
+        columns=(("key", "text"), ("value", "text")),
+    ),
+)  # fmt: skip
 
 _UUID_OSSP = (
     ExtensionFunction(15640, "uuid_nil()", "uuid"),
@@ -409,8 +443,7 @@ def _pgvector() -> AvailableExtension:
             )
     return AvailableExtension(
         "vector", "0.8.7", "vector data type and ivfflat and hnsw access methods", tuple(functions), tuple(operators),
-        operator_classes=tuple(dict.fromkeys([name for _, name in VECTOR_CLASSES])),
-        types=(("vector", VECTOR_OID), ("halfvec", HALFVEC_OID)), casts=tuple(casts),
+        types=(("vector", VECTOR_OID), ("halfvec", HALFVEC_OID)), casts=tuple(casts), missing="sparsevec",
     )  # fmt: skip
 
 
@@ -427,7 +460,7 @@ def _ltree() -> AvailableExtension:
         ("||", "ltree_textadd", "", "text", "ltree"),
         ("~", "ltq_regex", "~", "ltree", "lquery"), ("~", "ltq_rregex", "~", "lquery", "ltree"),
         ("?", "lt_q_regex", "?", "ltree", "_lquery"), ("?", "lt_q_rregex", "?", "_lquery", "ltree"),
-        ("@", "ltxtq_exec", "", "ltree", "text"),  # refused by name
+        ("@", "ltxtq_exec", "", "ltree", "ltxtquery"),
     ]  # fmt: skip
     functions = [
         (f"{name}({left},{right})", "ltree" if symbol == "||" else "bool") for symbol, name, _, left, right in operators
@@ -436,39 +469,143 @@ def _ltree() -> AvailableExtension:
         ("subltree(ltree,int4,int4)", "ltree"), ("subpath(ltree,int4)", "ltree"), ("subpath(ltree,int4,int4)", "ltree"),
         ("index(ltree,ltree)", "int4"), ("index(ltree,ltree,int4)", "int4"), ("lca(ltree,ltree)", "ltree"),
     ]  # fmt: skip
+    more_functions, more_operators = _members(13400, """
+        ltxtq_rexec(ltxtquery,ltree) bool @; _ltree_isparent(_ltree,ltree) bool @>;
+        _ltree_r_isparent(ltree,_ltree) bool <@; _ltree_risparent(_ltree,ltree) bool <@;
+        _ltree_r_risparent(ltree,_ltree) bool @>; _ltq_regex(_ltree,lquery) bool ~; _ltq_rregex(lquery,_ltree) bool ~;
+        _lt_q_regex(_ltree,_lquery) bool ?; _lt_q_rregex(_lquery,_ltree) bool ?; _ltxtq_exec(_ltree,ltxtquery) bool @;
+        _ltxtq_rexec(ltxtquery,_ltree) bool @; _ltree_extract_isparent(_ltree,ltree) ltree ?@>;
+        _ltree_extract_risparent(_ltree,ltree) ltree ?<@; _ltq_extract_regex(_ltree,lquery) ltree ?~;
+        _ltxtq_extract_exec(_ltree,ltxtquery) ltree ?@; ltree_cmp(ltree,ltree) int4; lca(_ltree) ltree
+    """ + "".join([f"; lca({','.join(['ltree'] * count)}) ltree" for count in range(3, 9)]))  # fmt: skip
+    every = (*[ExtensionOperator(14850 + place, *each) for place, each in enumerate(operators)], *more_operators)
+    # In PostgreSQL, an operator with ^ before it does the same without an index.
+    every += tuple([
+        each._replace(oid=13450 + place, name=f"^{each.name}", commutator="")
+        for place, each in enumerate(every) if each.name in ("@>", "<@", "~", "?", "@")
+    ])  # fmt: skip
     return AvailableExtension(
         "ltree", "1.2", "data type for hierarchical tree-like structures",
-        tuple([ExtensionFunction(14800 + place, *each) for place, each in enumerate(functions)]),
-        tuple([ExtensionOperator(14850 + place, *each) for place, each in enumerate(operators)]),
-        types=(("ltree", LTREE_OID), ("lquery", LQUERY_OID)),
+        (*[ExtensionFunction(14800 + place, *each) for place, each in enumerate(functions)], *more_functions), every,
+        types=(("ltree", LTREE_OID), ("lquery", LQUERY_OID), ("ltxtquery", LTXTQUERY_OID)),
+        missing=f"(_?ltree|lquery|ltxtq){_SUPPORT}|ltree_gist.*|ltreeparentsel|ltxtquery",
     )  # fmt: skip
+
+
+_SUPPORT = "_?(in|out|recv|send|consistent|compress|decompress|penalty|picksplit|union|same|distance|(gist_)?options)"
+"""Matches the ends of the names of a type's input and output functions, and of GiST's support functions."""
+
+_DISTANCES = _members(13500, """
+    int2_dist(int2,int2) int2 <->; int4_dist(int4,int4) int4 <->; int8_dist(int8,int8) int8 <->;
+    float4_dist(float4,float4) float4 <->; float8_dist(float8,float8) float8 <->; oid_dist(oid,oid) oid <->;
+    date_dist(date,date) int4 <->; time_dist(time,time) interval <->; interval_dist(interval,interval) interval <->;
+    ts_dist(timestamp,timestamp) interval <->; tstz_dist(timestamptz,timestamptz) interval <->;
+    cash_dist(money,money) money <->
+""")  # fmt: skip
+
+_INTARRAY = _members(13550, """
+    _int_contains(_int4,_int4) bool @>; _int_contained(_int4,_int4) bool <@; _int_overlap(_int4,_int4) bool &&;
+    _int_same(_int4,_int4) bool; _int_different(_int4,_int4) bool; _int_union(_int4,_int4) _int4 |;
+    _int_inter(_int4,_int4) _int4 &; intset(int4) _int4; icount(_int4) int4 #; idx(_int4,int4) int4 #;
+    sort(_int4) _int4; sort(_int4,text) _int4; sort_asc(_int4) _int4; sort_desc(_int4) _int4; uniq(_int4) _int4;
+    subarray(_int4,int4) _int4; subarray(_int4,int4,int4) _int4; intarray_push_elem(_int4,int4) _int4 +;
+    intarray_push_array(_int4,_int4) _int4 +; intarray_del_elem(_int4,int4) _int4 -;
+    intset_union_elem(_int4,int4) _int4 |; intset_subtract(_int4,_int4) _int4 -; boolop(_int4,query_int) bool @@;
+    rboolop(query_int,_int4) bool ~~; querytree(query_int) text
+""")  # fmt: skip
+
+QUALIFIED_OPERATORS = frozenset({"intarray.@>", "intarray.<@", "intarray.&&"})
+"""The operators that are found only with their schema.
+
+They differ from the built-in operators only by refusing NULL elements. If they took those over, installing the
+extension would make existing views, constraints and indexes fail.
+"""
+
+_FUZZYSTRMATCH = _members(13600, """
+    levenshtein(text,text) int4; levenshtein(text,text,int4,int4,int4) int4;
+    levenshtein_less_equal(text,text,int4) int4; levenshtein_less_equal(text,text,int4,int4,int4,int4) int4;
+    soundex(text) text; text_soundex(text) text; difference(text,text) int4; metaphone(text,int4) text;
+    dmetaphone(text) text; dmetaphone_alt(text) text; daitch_mokotoff(text) _text
+""")  # fmt: skip
+
+_TABLEFUNC = (
+    ExtensionFunction(13650, "normal_rand(int4,float8,float8)", "float8", "v", returns_set=True),
+    *[
+        ExtensionFunction(13651 + place, f"crosstab({arguments})", "record", "s", returns_set=True)
+        for place, arguments in enumerate(("text", "text,int4", "text,text"))
+    ],
+    *[
+        ExtensionFunction(
+            13652 + count, f"crosstab{count}(text)", "record", "s", ("",), returns_set=True,
+            columns=(("row_name", "text"), *[(f"category_{place + 1}", "text") for place in range(count)]),
+        )
+        for count in (2, 3, 4)
+    ],
+)  # fmt: skip
 
 
 EXTENSIONS = {
     fact.name: fact
     for fact in (
-        AvailableExtension("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
-        AvailableExtension("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
+        AvailableExtension(
+            "bloom", "1.0", "bloom access method - signature file based index", missing="blhandler", is_trusted=False
+        ),
+        AvailableExtension(
+            "btree_gin", "1.3", "support for indexing common datatypes in GIN",
+            missing="gin_(extract_value|extract_query|compare_prefix|btree)_.*|gin_(numeric|enum)_cmp",
+        ),
+        AvailableExtension(
+            "btree_gist", "1.7", "support for indexing common datatypes in GiST", *_DISTANCES,
+            missing="gbt_.*|gbtreekey.*",
+        ),
+        AvailableExtension(
+            "fuzzystrmatch", "1.2", "determine similarities and distance between strings", *_FUZZYSTRMATCH
+        ),
+        AvailableExtension(
+            "intarray", "1.5", "functions, operators, and index support for 1-D arrays of integers", *_INTARRAY,
+            types=(("query_int", QUERY_INT_OID),),
+            missing=f"(bqarr|_intbig|g_int|g_intbig){_SUPPORT}|_int_.*sel|ginint4_.*|intbig_gkey",
+        ),
+        AvailableExtension(
+            "moddatetime", "1.0", "functions for tracking last modification time",
+            (ExtensionFunction(13302, "moddatetime()", "trigger", "v", strict=False),), is_trusted=False,
+        ),
+        AvailableExtension(
+            "tablefunc", "1.0", "functions that manipulate whole tables, including crosstab", _TABLEFUNC,
+            missing="connectby|tablefunc_crosstab_[234]",
+        ),
+        AvailableExtension(
+            "tsm_system_rows", "1.0", "TABLESAMPLE method which accepts number of rows as a limit",
+            (ExtensionFunction(13303, "system_rows(internal)", "tsm_handler", "v"),),
+        ),
         AvailableExtension(
             "citext", "1.6", "data type for case-insensitive character strings", _CITEXT, _CITEXT_OPERATORS,
-            types=(("citext", CITEXT_OID),), casts=_CITEXT_CASTS,
+            types=(("citext", CITEXT_OID),), casts=_CITEXT_CASTS, missing=f"citext{_SUPPORT}",
         ),
         AvailableExtension(
             "hstore", "1.8", "data type for storing sets of (key, value) pairs", _HSTORE, _HSTORE_OPERATORS,
             types=(("hstore", HSTORE_OID),), casts=_HSTORE_CASTS,
+            missing=f"g?hstore{_SUPPORT}|ghstore|gin_.*_hstore.*|hstore_version_diag|hstore_subscript_handler",
         ),
         AvailableExtension(
             "pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams", _PG_TRGM,
-            _PG_TRGM_OPERATORS, operator_classes=("gin_trgm_ops", "gist_trgm_ops"),
+            _PG_TRGM_OPERATORS, missing=f"gtrgm({_SUPPORT})?|gin_.*trgm.*",
         ),
         AvailableExtension(
             "pg_stat_statements", "1.10", "track planning and execution statistics of all SQL statements executed",
             _STATEMENTS,
-            views=(("pg_stat_statements", "SELECT * FROM pg_stat_statements(true)"),),
+            views=(
+                ("pg_stat_statements", "SELECT * FROM pg_stat_statements(true)"),
+                ("pg_stat_statements_info", "SELECT * FROM pg_stat_statements_info()"),
+            ),
+            is_trusted=False,  # The owner of the views could redefine them for all readers.
         ),
         AvailableExtension("pgcrypto", "1.3", "cryptographic functions", _PGCRYPTO),
         AvailableExtension("plpgsql", "1.0", "PL/pgSQL procedural language", relocatable=False, schema="pg_catalog"),
-        AvailableExtension("unaccent", "1.1", "text search dictionary that removes accents", _UNACCENT),
+        AvailableExtension(
+            "unaccent", "1.1", "text search dictionary that removes accents", _UNACCENT,
+            missing="unaccent_(init|lexize)",
+        ),
         AvailableExtension("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
         _ltree(),
         _pgvector(),
@@ -478,3 +615,55 @@ EXTENSIONS = {
 
 As in PostgreSQL, PL/pgSQL is installed in every database.
 """
+
+
+class ExtensionClass(NamedTuple):
+    """An operator class of an extension. It is the only member of an operator family with the same name and OID.
+
+    `type` is the internal name of the type that it accepts. `options` gives the range of each of its parameters.
+    """
+
+    oid: int
+    extension: str
+    method: str
+    name: str
+    type: str
+    is_default: bool = True
+    options: dict[str, tuple[int, int]] | None = None
+
+
+EXTENSION_METHODS = {"bloom": ("bloom", 13304)} | {name: ("vector", oid) for name, oid in VECTOR_METHODS.items()}
+"""The extension and the OID of each access method that is not built in."""
+
+_SCALAR_TYPES = """
+    anyenum bit bool bpchar bytea cidr date float4 float8 inet int2 int4 int8 interval macaddr macaddr8 money numeric
+    oid text time timestamp timestamptz timetz uuid varbit
+"""
+_GIST_NAMES = {"anyenum": "enum", "money": "cash", "varbit": "vbit"}
+_SIGNATURE = {"siglen": (1, 2024)}
+_CLASSES: tuple[tuple[Any, ...], ...] = (
+    ("bloom", "bloom", "int4_ops", "int4"), ("bloom", "bloom", "text_ops", "text"),
+    *[
+        ("btree_gin", "gin", f"{name.removeprefix('any')}_ops", name)
+        for name in (*_SCALAR_TYPES.split(), "char", "name", "varchar")
+    ],
+    *[("btree_gist", "gist", f"gist_{_GIST_NAMES.get(name, name)}_ops", name) for name in _SCALAR_TYPES.split()],
+    ("citext", "btree", "citext_ops", "citext"), ("citext", "hash", "citext_ops", "citext"),
+    ("citext", "btree", "citext_pattern_ops", "citext", False),
+    *[("hstore", method, f"{method}_hstore_ops", "hstore") for method in ("btree", "hash", "gin")],
+    ("hstore", "gist", "gist_hstore_ops", "hstore", True, _SIGNATURE),
+    ("intarray", "gist", "gist__int_ops", "_int4", True, {"numranges": (1, 252)}),
+    ("intarray", "gist", "gist__intbig_ops", "_int4", False, _SIGNATURE),
+    ("intarray", "gin", "gin__int_ops", "_int4", False),
+    ("ltree", "btree", "ltree_ops", "ltree"), ("ltree", "gist", "gist_ltree_ops", "ltree", True, {"siglen": (4, 2024)}),
+    ("ltree", "gist", "gist__ltree_ops", "_ltree", True, _SIGNATURE),
+    ("pg_trgm", "gin", "gin_trgm_ops", "text", False), ("pg_trgm", "gist", "gist_trgm_ops", "text", False, _SIGNATURE),
+)  # fmt: skip
+EXTENSION_CLASSES = (
+    *[ExtensionClass(13700 + place, *each) for place, each in enumerate(_CLASSES)],
+    *[
+        ExtensionClass(oid, "vector", *key, key[1].partition("_")[0], key == ("ivfflat", "vector_l2_ops"))
+        for key, oid in VECTOR_CLASSES.items()
+    ],
+)
+"""The operator classes of all available extensions. Indexes store their names, and not their OIDs."""

@@ -402,6 +402,11 @@ def type_name(oid: int) -> str:
     return _type_names()[oid]
 
 
+def type_named(name: str) -> int:
+    """Return the OID of a built-in or extension type, given its pg_type.typname, or raise KeyError."""
+    return _type_oids()[name]
+
+
 def builtin_element(oid: int) -> int:
     """Return the element type of a built-in array type, or 0 for any other type."""
     names = _type_names()

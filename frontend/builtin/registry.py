@@ -52,6 +52,12 @@ IDENTITY_VALUE = "identity nextval(regclass)"
 It corresponds to PostgreSQL's NextValueExpr and cannot be called from SQL.
 """
 
+HSTORE_ASSIGNMENT = "hstore assignment()"
+"""The pseudo-function for `SET column[key] = value`."""
+
+SAMPLE_LIMIT, SAMPLE_DRAW = "sample limit()", "sample draw()"
+"""The pseudo-functions of TABLESAMPLE, which check its arguments and choose its rows."""
+
 COLLATION_KEY = "collation_key(anyelement)"
 """The pseudo-function that gives a value's key under a collation (`frontend.sql.binder.collations`)."""
 COLLATION_KEYS = f"{COLLATION_KEY} of each element"

@@ -44,6 +44,7 @@ _NEGLIGIBLE = """
     ascii bit_length byteacat get_byte left length(bytea) octet_length repeat right starts_with substr textcat
     substring(text,int4) substring(text,int4,int4) substring(bytea,int4) substring(bytea,int4,int4)
     json_typeof jsonb_typeof ts_stat ts_rewrite(tsquery,text)
+    tablefunc.crosstab tablefunc.crosstab2 tablefunc.crosstab3 tablefunc.crosstab4
 """
 """At most copies its arguments, not their elements, and checks the size of a result that can be larger than they."""
 
@@ -71,6 +72,9 @@ _LINEAR = """
     jsonb_object_field jsonb_object_field_text jsonb_object_keys jsonb_populate_record jsonb_populate_recordset
     jsonb_set jsonb_set_lax jsonb_strip_nulls jsonb_to_record jsonb_to_recordset
     hstore.exist hstore.fetchval hstore.hs_concat hstore.hs_contains hstore.hstore
+    intarray._int_contained intarray._int_contains intarray._int_inter intarray._int_overlap intarray._int_union
+    intarray.icount intarray.idx intarray.intarray_del_elem intarray.intarray_push_array intarray.intarray_push_elem
+    intarray.intset_subtract intarray.intset_union_elem intarray.sort intarray.subarray intarray.uniq
     json_to_tsvector jsonb_to_tsvector setweight(tsvector,char) to_tsvector ts_headline tsvector_concat
     vector.array_to_vector vector.cosine_distance vector.inner_product vector.l1_distance vector.l2_distance
     vector.vector_negative_inner_product

@@ -57,7 +57,10 @@ class Routines(Protocol):
         """Run a function to completion and return its rows. One that does not return a set has one row."""
 
     def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
-        """Run a read-only query for a built-in function. Raises 42804 unless its columns have these types."""
+        """Run a read-only query for a built-in function. Raises 42804 unless its columns have these types.
+
+        If `types` is empty, any columns are accepted, and each row is a `Record` that carries their types.
+        """
 
     def accumulator(self, site: CallSite) -> Accumulator:
         """Return the initial state of a user-defined aggregate."""

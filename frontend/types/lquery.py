@@ -13,8 +13,8 @@ from frontend.evaluation.large_values import text_cache
 from frontend.types import ltree
 from frontend.types.integers import saturating_int
 
-_WORD = r"[\w-]+[%@*]*"
-_LEVEL = re.compile(rf"(?:\*|(!?)({_WORD}(?:\|{_WORD})*))(?:\{{(?!\}})([0-9]*)(,?)([0-9]*)\}})?")
+WORD = r"[\w-]+[%@*]*"
+_LEVEL = re.compile(rf"(?:\*|(!?)({WORD}(?:\|{WORD})*))(?:\{{(?!\}})([0-9]*)(,?)([0-9]*)\}})?")
 _MODIFIERS = "%@*"
 
 
@@ -43,17 +43,17 @@ def levels_of(text: str) -> tuple[Level, ...]:
     return tuple(map(_level, items))
 
 
+def split_word(word: str) -> tuple[str, str]:
+    """Return a `WORD` without its modifiers, and the modifiers in the order in which PostgreSQL writes them."""
+    return word.rstrip(_MODIFIERS), "".join([each for each in _MODIFIERS if each in word])
+
+
 def _level(item: str) -> Level:
     match = _LEVEL.fullmatch(item)
     if match is None:
         raise SqlError("42601", "lquery syntax error", detail=f'Invalid item "{item[:100]}".')
     negation, words, first, comma, last = match.groups()
-    choices = tuple(
-        [
-            (word.rstrip(_MODIFIERS), "".join([each for each in _MODIFIERS if each in word]))
-            for word in (words.split("|") if words else ())
-        ]
-    )
+    choices = tuple(map(split_word, words.split("|") if words else ()))
     if any(len(word) > ltree.LABEL_LENGTH_MAX for word, _ in choices):
         raise SqlError("42622", "label string is too long")
     text = negation + "|".join(map("".join, choices)) if choices else "*"

@@ -26,6 +26,7 @@ from frontend.evaluation.large_values import guarded_conversion
 from frontend.types import (
     arrays,
     bits,
+    boolean_queries,
     characters,
     datetime_types,
     floats,
@@ -166,6 +167,8 @@ _BEHAVIORS[oids.REFCURSOR] = characters.BEHAVIORS[oids.TEXT]
 _BEHAVIORS[type_oids.HSTORE] = hstore.BEHAVIOR
 _BEHAVIORS[type_oids.LTREE] = ltree.BEHAVIOR
 _BEHAVIORS[type_oids.LQUERY_OID] = lquery.BEHAVIOR
+_BEHAVIORS[type_oids.LTXTQUERY_OID] = boolean_queries.LTXTQUERY
+_BEHAVIORS[type_oids.QUERY_INT_OID] = boolean_queries.QUERY_INT
 _BEHAVIORS[type_oids.VECTOR] = pgvector.VECTOR.behavior()
 _BEHAVIORS[type_oids.HALFVEC] = pgvector.HALFVEC.behavior()
 _PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
@@ -185,11 +188,11 @@ LIKE_BUILT_IN = {
     type_oids.HSTORE + 1: 3807,
     type_oids.LTREE: oids.JSONB,
     type_oids.LTREE + 1: 3807,
-    type_oids.LQUERY_OID: oids.JSONPATH,
+    **dict.fromkeys((type_oids.LQUERY_OID, type_oids.LTXTQUERY_OID, type_oids.QUERY_INT_OID), oids.JSONPATH),
     **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC), oids.BYTEA),
     **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1), 1001),
 }
-"""Maps storage forms that are not PostgreSQL types, and lquery, to the built-in type whose pg_type row they borrow."""
+"""Maps storage forms that are not PostgreSQL types, and query types, to the type whose pg_type row they borrow."""
 _STRING_FORMS = frozenset(
     {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING, oids.BYTEA, oids.BIT, oids.VARBIT, oids.JSON}
     | {oids.JSONB, oids.JSONPATH, oids.TSVECTOR, oids.TSQUERY, type_oids.CASELESS_TEXT, type_oids.HSTORE}

@@ -163,7 +163,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     locale: Locale | None = None
 
 
-IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin"]
+IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin", "bloom"]
 IndexStructure = Literal["", "inverted", "none"]
 
 
@@ -173,6 +173,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         collation: OID of the collation given with COLLATE, or 0 if it is the column's or the type's own.
         locale: The locale by which the keys are ordered. None if they hold the value's own bytes.
+        class_options: The (name, value) parameters of the operator class. They have no effect.
     """
 
     number: int
@@ -184,6 +185,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     operator_class: str | None = None
     collation: int = 0
     locale: Locale | None = None
+    class_options: tuple[tuple[str, str], ...] = ()
 
 
 class Index(Record, frozen=True, kw_only=True, tag="index"):

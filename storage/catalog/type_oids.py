@@ -25,7 +25,8 @@ _END = 0x70000000
 _FORM_SHIFT = 23
 _ARRAY_SHIFT = 22
 _ARRAY_BIT = 1 << _ARRAY_SHIFT
-NUMBER_MAX = _ARRAY_BIT - 1
+NUMBER_MAX = _ARRAY_BIT - 65
+"""The largest number of a user's type. Those above it are for extension types that share their form with another."""
 
 TEXT, RECORD, ENUM = 25, 2249, 3500
 PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE = range(9000, 9014, 2)
@@ -78,7 +79,8 @@ VECTOR_OID = USER_BIT | _FORMS[VECTOR] << _FORM_SHIFT
 HALFVEC_OID = USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
 LTREE_OID = USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
 LQUERY_OID = USER_BIT | _FORMS[TEXT] << _FORM_SHIFT
-"""OIDs of the extension types in every database. No other type has the number 0."""
+LTXTQUERY_OID, QUERY_INT_OID = LQUERY_OID | NUMBER_MAX + 1, LQUERY_OID | NUMBER_MAX + 2
+"""OIDs of the extension types in every database. `number_of` is 0 for them, and for no other type."""
 
 
 def is_user_type(oid: int) -> bool:
@@ -114,8 +116,9 @@ def range_forms(subtype: int) -> tuple[int, int]:
 
 
 def number_of(oid: int) -> int:
-    """Return the serial number in the low 22 bits of a user-defined type's OID, as passed to `type_oid`."""
-    return oid & NUMBER_MAX
+    """Return the serial number of a user-defined type's OID, as passed to `type_oid`, or else 0."""
+    number = oid & _ARRAY_BIT - 1
+    return number if number <= NUMBER_MAX else 0
 
 
 def form_of(oid: int) -> int:

@@ -73,7 +73,7 @@ ANSWERS = {
     ),
     "(index('0.1.2.1.2', '1.2', 2), index('a', 'b'), 'a'::ltree || 'b.c'::text || 'd'::ltree)": "(3,-1,a.b.c.d)",
     "(SELECT array_agg(p ORDER BY p) FROM unnest('{ab,a.b,a_b,a}'::ltree[]) p)": "{a,a.b,a_b,ab}",
-    "('a.b.c' ~ '*.c'::lquery, 'a.b.c'::ltree ~ '*.b', 'a.*{1,}'::lquery ~ 'a'::ltree, ''::ltree ~ '*')": "(t,f,f,t)",
+    "('a.b.c'::ltree ~ '*.c', 'a.b.c'::ltree ~ '*.b', 'a.*{1,}'::lquery ~ 'a'::ltree, ''::ltree ~ '*')": "(t,f,f,t)",
     "('a.Big_red.c'::ltree ~ 'a.x|r_b%@*.!a|b', 'a.a.b'::ltree ~ 'a{1,2}.!b{,}', 'a'::ltree ? '{b,*}')": "(t,f,t)",
     "('a*@%|b{2,2}.' || '*{0,}.!c{0,3}')::lquery": "a%@*|b{2}.*.!c{,3}",
     "hstore(ARRAY['a','b'], ARRAY['1',NULL])::jsonb": '{"a": "1", "b": null}',
@@ -438,7 +438,6 @@ def test_index_on_ltree(session: Connection, method: str) -> None:
         ("path = '0.1.11'", 1),
         ("path >= '0.9'", 30),
         ("path ~ '*.1.*'", 30),
+        ("path @ '1 & 11'", 1),
     ):
         assert session.execute(f"SELECT count(*) FROM l WHERE {condition}").fetchall() == [(count,)]
-    with pytest.raises(psycopg.errors.FeatureNotSupported):
-        session.execute("SELECT FROM l WHERE path @ '1 & 11'")

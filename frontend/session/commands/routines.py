@@ -75,6 +75,7 @@ Command = Callable[["Client", ast.Statement, str, Arguments], Generator[Signal, 
 """A function that runs a utility statement, like `frontend.session.commands.dispatch.run`."""
 
 ROWS_PER_CHECK = 100
+_QUERY_LENGTH_MAX = 65_536
 UNDONE_OIDS_MAX = 100_000
 
 ATTEMPT_SECONDS = 0.003
@@ -152,6 +153,8 @@ class SessionRoutines:
         return iter(result if routine.returns_set else (result,))
 
     def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
+        if len(text) > _QUERY_LENGTH_MAX:  # It is parsed and planned without preemption.
+            raise SqlError("54000", f"a query of more than {_QUERY_LENGTH_MAX} characters cannot be used here")
         routine = Routine(
             oid=0, name="query", schema=0, kind="f", type=oids.RECORD, returns_set=True, volatility="s",
             parameters=(Parameter(name="", type=oids.TEXT),), language="plpgsql",

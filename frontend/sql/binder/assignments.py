@@ -7,18 +7,30 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from frontend.builtin.registry import HSTORE_ASSIGNMENT
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder import scopes
 from frontend.sql.binder.clauses import check_subquery
 from frontend.sql.binder.coercion import coerce_to
-from frontend.sql.binder.expressions import VECTORS, bind, bind_elements, bind_index, bind_jsonb_index, field_at
+from frontend.sql.binder.expressions import (
+    VECTORS,
+    bind,
+    bind_elements,
+    bind_hstore_index,
+    bind_index,
+    bind_jsonb_index,
+    field_at,
+)
+from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.stored_expressions import assign
 from frontend.sql.binder.write_targets import default_value
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from storage.catalog.objects import Column, Table
+from storage.catalog.type_oids import HSTORE, form_of
 
 
 @dataclass(slots=True)
@@ -171,6 +183,8 @@ def part_type(binding: StatementBinding, column: Column, written: ast.InsertColu
             ((field.type, field.typmod) for field in fields if field.name == written.steps[0]),
             (column.type, column.typmod),
         )
+    if form_of(column.type) == HSTORE:
+        return oids.TEXT, -1
     element = 0 if any(index.slice for index in indexes) else types.element(column.type)
     return element or types.base(column.type)[0], column.typmod
 
@@ -206,6 +220,11 @@ def assign_part(
         return _assign_field(binding, column, whole, written, value)
     if column.type == oids.JSONB:
         return _assign_jsonb(query, whole, indexes, value)
+    if form_of(column.type) == HSTORE:
+        parts = [whole, bind_hstore_index(query, indexes), assign(binding, value, column.name, oids.TEXT, -1)]
+        pair = call_by_name(binding, "hstore.hstore", (oids.TEXT, oids.TEXT), parts[1:])
+        changed = replace(pair, signature=HSTORE_ASSIGNMENT, arguments=tuple(parts))
+        return assign(binding, changed, column.name, column.type, column.typmod)
     element = types.element(column.type)
     if not element:
         raise SqlError(

@@ -241,7 +241,8 @@ class _Renaming:
             case ObjectReference(kind="collation"):
                 ast.collation_of(self.at(position, (ast.Collate, ast.RecordColumn)))[:] = now
             case ObjectReference(kind="operator"):
-                self.at(position, (ast.Operator, ast.Quantified, ast.OperatorName)).schema = now[0]
+                operator = self.at(position, (ast.Operator, ast.Quantified, ast.OperatorName))
+                operator.schema = operator.schema and now[0]
             case ConstraintReference():
                 self.at(position, ast.ConflictTarget).constraint = now
             case ValueReference():

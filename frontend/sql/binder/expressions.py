@@ -33,7 +33,7 @@ from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
 from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.integers import saturating_int
-from storage.catalog.type_oids import is_user_type
+from storage.catalog.type_oids import HSTORE, HSTORE_OID, form_of, is_user_type
 
 Rule = Callable[[Query, Any], logical.Expression]
 RuleFunction = TypeVar("RuleFunction", bound=Rule)
@@ -475,12 +475,15 @@ def _array_of(query: Query, member: int, position: int) -> int:
 
 @binds(ast.Subscript)
 def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
-    """Bind a subscript: an array element, an array slice or a jsonb member."""
+    """Bind a subscript: an array element, an array slice, or a member of jsonb or hstore."""
     operand = bind(query, node.operand)
     binding = query.binding
     types = binding.types
     if operand.type == oids.JSONB:
         return _jsonb_member(query, operand, node)
+    if form_of(operand.type) == HSTORE:
+        key = bind_hstore_index(query, node.indexes)
+        return call_by_name(binding, "hstore.fetchval", (HSTORE_OID, oids.TEXT), [operand, key], operand.position)
     element = types.element(operand.type)
     if operand.type == oids.NAME and len(node.indexes) == 1 and not node.indexes[0].slice:
         element = oids.CHAR  # name is a 0-based array of characters; pg_dump uses typname[0]
@@ -551,6 +554,17 @@ def bind_jsonb_index(query: Query, index: ast.Index) -> logical.Expression:
             position=value.position,
         )
     return fitting[0]
+
+
+def bind_hstore_index(query: Query, indexes: Sequence[ast.Index]) -> logical.Expression:
+    """Bind the only subscript of an hstore as text."""
+    index = indexes[0]
+    if len(indexes) > 1 or index.slice or index.upper is None:
+        raise SqlError("0A000", "hstore allows only one subscript", position=index.position if index.slice else 0)
+    key = coerce_to(query.binding, bind(query, index.upper), oids.TEXT, -1, "a")
+    if key is None:
+        raise SqlError("42804", "hstore subscript must have type text", position=index.upper.position)
+    return key
 
 
 def _jsonb_member(query: Query, operand: logical.Expression, node: ast.Subscript) -> logical.Expression:

@@ -32,6 +32,7 @@ from frontend.sql.binder.scopes import (
     set_lateral,
 )
 from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBinding, reference
+from frontend.sql.binder.table_samples import bind_sample
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
@@ -135,8 +136,12 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     node = item.relation
     binding = query.binding
     position = node.position or item.position
-    if item.sample is not None:
-        raise unsupported("TABLESAMPLE", position=item.sample.position)
+    if item.sample is not None and (
+        (node.schema is None and find_common_table(query, node.name))
+        or not isinstance(find_relation(binding, node)[0], Table)
+    ):
+        message = "TABLESAMPLE clause can only be applied to tables and materialized views"
+        raise SqlError("0A000", message, position=position)
     if node.schema is None:
         found = find_common_table(query, node.name)
         if found is not None:
@@ -154,6 +159,8 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if isinstance(relation, Table):
         scanned, items = table_item(query, relation, alias, shown_schema, item.alias, "r")
         scanned.is_only = item.only
+        if item.sample is not None:
+            scanned.sample = bind_sample(query, scanned, item.sample)
         binding.use_item(position, items[0])
         return scanned, items
     if isinstance(relation, View):

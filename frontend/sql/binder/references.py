@@ -147,12 +147,15 @@ class Recording(StatementBinding):
         self.row_security, self.spelling = False, ResolvedShorthand()
         self.tree = tree
         self.extensions: dict[int, int] = {}
+        self.on_builtin_types: set[int] = set()  # No type makes the text depend on these operators' extensions.
         self.item_of: dict[int, tuple[int, int, int]] = {}
 
     def use_operator(self, operator: Operator, position: int) -> None:
         extension = self.catalog.extensions.get(operator.name.partition(".")[0])
         if extension is not None and not self.view_depth:
             self.extensions[position] = extension.oid
+            if not any(map(type_oids.is_user_type, (operator.left, operator.right))):
+                self.on_builtin_types.add(position)
 
     def meanings(self) -> dict[int, Hashable]:
         """Return, by text position, the results of binding that no change of a relation or type may affect."""
@@ -252,7 +255,9 @@ class Recording(StatementBinding):
                 yield ObjectReference(position, "constructor", oid, "", node.shown_casts)
             case ast.FunctionCall(arguments=[operand]):
                 yield from self._field(position, operand, node.names[-1])
-            case ast.Operator() | ast.Quantified() | ast.OperatorName() if node.schema and position in self.extensions:
+            case ast.Operator() | ast.Quantified() | ast.OperatorName() if position in (
+                self.extensions if node.schema else self.on_builtin_types
+            ):
                 yield ObjectReference(position, "operator", self.extensions[position])
             case ast.FieldSelection():
                 yield from self._field(position, node.operand, node.name)

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from frontend.builtin.installed_extensions import extension_operators
+from frontend.builtin.installed_extensions import extension_operators, refuse_missing
 from frontend.builtin.lookup import functions_named, is_routine, written_name
 from frontend.builtin.procs import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
 from frontend.errors import SqlError
@@ -380,7 +380,8 @@ def missing_function(
     argument_names: Sequence[str],
     position: int,
 ) -> SqlError:
-    """Build the 42883 error for a call that matches no function."""
+    """Build the 42883 error for a call that matches no function. Raise 0A000 if Boreal only lacks the function."""
+    refuse_missing(binding.catalog, "function", names[-1], position)
     return SqlError(
         "42883",
         f"function {call_signature(binding, names, given, argument_names)} does not exist",

@@ -10,7 +10,7 @@ the name wins. Two candidates on one level are ambiguous. Earlier FROM items are
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -96,12 +96,14 @@ class TableSource(Source):
         written_xmax: The value of xmax in RETURNING.
         view_plan: The query that supplies the rows if `table` is a `ViewTarget`.
         is_only: The table is named with ONLY, which excludes its partitions.
+        sample: Adds TABLESAMPLE to the scan.
     """
 
     view_plan: logical.Plan | None = None
     restriction: logical.Expression | None = None
     written_xmax: logical.Expression | None = None
     is_only = False
+    sample: Callable[[logical.Plan], logical.Plan] | None = None
 
     def __init__(self, query: Query, alias: str, table: Table, row_ids: Sequence[int] = ()) -> None:
         super().__init__(query, alias)
@@ -183,9 +185,9 @@ class TableSource(Source):
         scan: logical.Plan = partitioned_scan(self.query.binding, own) if is_partitioned else own
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
-        if self._security is None:
-            return scan
-        return logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
+        if self._security is not None:
+            scan = logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
+        return scan if self.sample is None else self.sample(scan)
 
 
 def _view_as_scan(plan: logical.Plan, columns: tuple[logical.Column, ...], attributes: tuple[int, ...]) -> logical.Plan:

@@ -139,7 +139,9 @@ class ResolvedShorthand:
     rows: dict[int, int] = field(default_factory=dict)
 
 
-_RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})
+_RUN_QUERIES = frozenset(
+    {"ts_stat1", "ts_stat2", "tsquery_rewrite_query", "crosstab", "crosstab2", "crosstab3", "crosstab4"}
+)
 """The built-in functions that run a query, by `Proc.source`."""
 
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
@@ -85,6 +86,8 @@ class Types:
             return self._made(record) if record.oid == oid else _array_fact(record)
         relation = self._catalog.relation_of_type(oid)
         if relation is None:
+            if oid == type_oids.LTXTQUERY_OID:  # An earlier release installed ltree without this type.
+                return self.fact(type_oids.LQUERY_OID)._replace(oid=oid, name="ltxtquery")
             raise SqlError("42704", f"type with OID {oid} does not exist")
         is_row = relation.type == oid
         return pg_type_rows()[oids.RECORD if is_row else oids.RECORDARRAY]._replace(
@@ -350,11 +353,8 @@ class Types:
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
             raise unsupported(f'the type "{written}" of the system catalog', position=node.position)
-        if oid is None and node.names[-1] == "ltxtquery" and "ltree" in self._catalog.extensions:
-            raise unsupported(f"the type {node.names[-1]}", position=node.position)
-        if oid is None and node.names[-1] == "sparsevec" and "vector" in self._catalog.extensions:
-            raise unsupported("the type sparsevec", position=node.position, hint="Use vector or halfvec.")
         if oid is None:
+            refuse_missing(self._catalog, "type", node.names[-1], node.position)
             raise SqlError("42704", f'type "{written}" does not exist', position=node.position)
         if node.setof:
             raise SqlError("42601", "type modifier cannot be SETOF here", position=node.position)

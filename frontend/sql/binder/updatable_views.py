@@ -108,8 +108,10 @@ def _simple_source(binding: StatementBinding, view: View, command: str) -> ast.T
     ):
         if condition:
             raise _not_updatable(view, command, what)
-    if len(select.from_) != 1 or not isinstance(select.from_[0], ast.TableItem) or select.from_[0].sample:
+    if len(select.from_) != 1 or not isinstance(select.from_[0], ast.TableItem):
         raise _not_updatable(view, command, "Views that do not select from a single table or view")
+    if select.from_[0].sample is not None:
+        raise _not_updatable(view, command, "Views containing TABLESAMPLE")
     return select.from_[0]
 
 

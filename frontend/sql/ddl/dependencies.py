@@ -19,7 +19,7 @@ from functools import cached_property, partial
 
 import msgspec
 
-from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.extensions import EXTENSION_CLASSES, EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import written_name
@@ -38,7 +38,7 @@ from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.sql.system_catalog.publications import needed_columns
-from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.system_catalog.relations import extension_class
 from frontend.sql.system_catalog.triggers import all_triggers
 from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
@@ -267,8 +267,8 @@ class Removal:
                     yield DropTarget("type", type_oid)
             for relation_oid in extension.relations:
                 yield DropTarget("relation", relation_oid)
-            for type_oid in sorted({type_oid for _, type_oid in self._classed_indexes(item.oid)}):
-                yield DropTarget("operator class", item.oid, type_oid)
+            for class_oid in sorted({class_oid for _, class_oid in self._classed_indexes(item.oid)}):
+                yield DropTarget("operator class", item.oid, class_oid)
         elif item.kind == "constraint" and not isinstance(objects[item.oid], Domain):
             constraint = self._constraint(item)
             if constraint.kind in "pux":
@@ -321,14 +321,15 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
-        if item.kind == "member":
-            yield from self._triggers(lambda _, trigger: trigger.function == item.oid)
+        if item.kind in ("member", "function"):
+            function = item.oid if item.kind == "member" else item.part
+            yield from self._triggers(lambda _, trigger: trigger.function == function)
         elif item.kind == "column":
             yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
-        if item.kind in ("relation", "schema", "type", "member"):
+        if item.kind in ("relation", "schema", "type", "member", "extension"):
             yield from users_of(self.catalog, item.oid)
         elif item.kind in ("column", "attribute"):  # The table's own indexes and constraints are parts of the column.
             users = users_of(self.catalog, (item.oid, item.part))
@@ -345,8 +346,8 @@ class Removal:
             case "function":
                 yield from users_of(self.catalog, item.part, written_name(self.catalog, proc_by_oid(item.part))[1])
             case "operator class":
-                for index, type_oid in self._classed_indexes(item.oid):
-                    if type_oid == item.part:
+                for index, class_oid in self._classed_indexes(item.oid):
+                    if class_oid == item.part:
                         yield DropTarget("relation", index)
             case "relation":
                 relation = objects[item.oid]
@@ -435,13 +436,12 @@ class Removal:
                 yield DropTarget("member", other.oid)
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
-        """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
-        name = self.catalog.objects[extension].name
+        """Yield (index OID, operator class OID) for each index key that needs an operator class of the extension."""
         for other in self.catalog.all_of(Index):
             for part in other.key:
-                is_extended = name == f"btree_{other.method}" and needs_btree_class(part.type, other.method)
-                if part.operator_class in EXTENSIONS[name].operator_classes if part.operator_class else is_extended:
-                    yield other.oid, part.type
+                found = extension_class(self.catalog, part.operator_class, part.type, other.method)
+                if found is not None and found.extension == self.catalog.objects[extension].name:
+                    yield other.oid, found.oid
 
     def _publication_entries(self, table: Table, column: int) -> Iterator[DropTarget]:
         """Yield the publication entries whose column list or row filter uses the column."""
@@ -517,12 +517,8 @@ class Removal:
     def describe(self, item: DropTarget) -> str:
         """Describe an object for a message, such as "view v" or "constraint c on table t"."""
         if item.kind == "operator class":
-            classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
-            if self.catalog.objects[item.oid].name == "vector":
-                return "an operator class of extension vector"
-            if self.catalog.objects[item.oid].name == "btree_gist":
-                return f"operator class gist_{operator_class_name(item.part)} for access method gist"
-            return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
+            named = next(each for each in EXTENSION_CLASSES if each.oid == item.part)
+            return f"operator class {named.name} for access method {named.method}"
         if item.kind == "function":
             proc = proc_by_oid(item.part)
             shown = ",".join([Types(self.catalog).name(oid) for oid in proc.argument_types])

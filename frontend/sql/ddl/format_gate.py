@@ -3,14 +3,15 @@
 Such a node would stop at a record of an unknown kind. An unknown field is worse, because the node ignores it: it would
 write rows without firing a table's triggers, or encode keys without their collation.
 
-The formats are those of `journal.raft.transport.RECORD_FORMAT`. Format 3 added no catalog records, and format 4
-added the references of stored definitions and the entry lists of indexes.
+The formats are those of `journal.raft.transport.RECORD_FORMAT`. Format 3 added no catalog records, format 4
+added the references of stored definitions and the entry lists of indexes, and format 6 more extensions.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from frontend.builtin.extensions import EXTENSION_CLASSES, FORMAT_6_FUNCTIONS
 from frontend.errors import SqlError
 from frontend.types import oids
 from frontend.types.collations import C_COLLATIONS
@@ -31,15 +32,19 @@ from storage.catalog.objects import (
     Table,
     View,
 )
-from storage.catalog.references import SEPARATOR, definitions_of
+from storage.catalog.references import SEPARATOR, definitions_of, references_of, used_oids
 
 _NEW_TYPES = {oids.TSVECTOR, oids.TSQUERY, oids.JSONPATH, oids.REGCONFIG, oids.REGDICTIONARY}
 _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
+_FORMAT_6_EXTENSIONS = {"bloom", "fuzzystrmatch", "intarray", "moddatetime", "tablefunc", "tsm_system_rows"}
+_FORMAT_6_CLASSES = {each.name for each in EXTENSION_CLASSES if each.extension not in ("pg_trgm", "vector")}
 
 
 def required_format(item: CatalogObject) -> int:
     """Return the oldest record format that has everything in a record."""
     oldest = TRAITS[type(item)].record_format
+    if _needs_format_6(item):
+        return max(oldest, 6)
     has_references = any(SEPARATOR in each.stored for each in definitions_of(item))
     if has_references or (isinstance(item, Index) and item.has_entry_lists):
         return max(oldest, 4)
@@ -49,6 +54,17 @@ def required_format(item: CatalogObject) -> int:
 def uses_format(catalog: Catalog, record_format: int) -> bool:
     """Check whether a catalog has a record that requires this format or a later one."""
     return any(required_format(item) >= record_format for item in catalog.objects.values())
+
+
+def _needs_format_6(item: CatalogObject) -> bool:
+    used = {oid for each in definitions_of(item) for oid in used_oids(references_of(each.stored))}
+    if any(oid in FORMAT_6_FUNCTIONS for oid in used):
+        return True
+    if isinstance(item, Index):
+        return any(part.operator_class in _FORMAT_6_CLASSES or part.class_options for part in item.key)
+    if isinstance(item, Extension):
+        return item.name in _FORMAT_6_EXTENSIONS or any(each.oid == type_oids.LTXTQUERY_OID for each in item.types)
+    return False
 
 
 def _needs_format_2(item: CatalogObject) -> bool:

@@ -171,7 +171,7 @@ class Deparser(ExpressionDeparser):
         text = ("ONLY " if item.only else "") + relation(item.relation) + _from_alias(item.alias)
         sample = item.sample
         if sample is not None:
-            text += f" TABLESAMPLE {qualified(sample.method)} ({self._list(sample.arguments)})"
+            text += f" TABLESAMPLE {qualified(sample.method.names)} ({self._list(sample.arguments)})"
             if sample.repeatable is not None:
                 text += f" REPEATABLE ({self.expression(sample.repeatable)})"
         return text

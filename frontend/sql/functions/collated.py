@@ -46,7 +46,10 @@ _SIGNATURES: dict[str, list[str]] = {}
 for _signature in (*SCALARS, *SET_RETURNING, *AGGREGATES):
     _SIGNATURES.setdefault(_signature.partition("(")[0], []).append(_signature)
 
-_FIRST_TYPES = ("(text", "(bpchar", "(name", "(citext", "(any", "(record", "(jsonb,", "(ltree", "(lquery", "(_lquery")
+_FIRST_TYPES = (
+    "(text", "(bpchar", "(name", "(citext", "(any", "(record", "(jsonb,", "(ltree", "(_ltree", "(lquery", "(_lquery",
+    "(ltxtquery",
+)  # fmt: skip
 _RANGES = ("(anyrange", "(anymultirange", "(anyenum")
 
 
@@ -246,7 +249,7 @@ for _signature in ("substring(text,text)", "substring(text,text,text)"):
 
 @_collated(
     "citext.strpos", "citext.translate", *[name for name in _SIGNATURES if name.startswith("jsonb_path_")],
-    "ltree.ltq_regex", "ltree.ltq_rregex", "ltree.lt_q_regex", "ltree.lt_q_rregex",
+    *[name for name in _SIGNATURES if name.startswith("ltree.") and "q_" in name],
 )  # fmt: skip
 @_by_character_type("substring searches")
 def _search(signature: str, ctype: CharacterType) -> Any:

@@ -15,6 +15,9 @@ from frontend.sql.binder.types import Types
 from frontend.types import oids
 from frontend.types.casts import has_same_values
 from frontend.types.records import field_types
+from frontend.types.registry import type_by_oid
+from frontend.types.user_types import checked_in_domain
+from storage.catalog.objects import Domain
 
 
 def checked_field(row: tuple[Any, ...], place: int, wanted: int) -> Any:
@@ -38,3 +41,12 @@ def checked_record(context: Context, wanted: Sequence[int], row: tuple[Any, ...]
             detail = f"Returned type {types.name(one)} at ordinal position {place}, but query expects"
             raise SqlError("42804", message, detail=f"{detail} {types.name(other)}.")
     return row
+
+
+def field_from_text(context: Context, text: str | None, oid: int, typmod: int) -> Any:
+    """Return the value of a field, given its text form or None. The constraints of a domain apply to NULL too."""
+    if text is None:
+        return checked_in_domain(oid, None, context) if isinstance(context.catalog.user_type(oid), Domain) else None
+    entry = type_by_oid(oid)
+    item = entry.input(text, typmod, context)
+    return entry.apply_typmod(item, typmod, False) if typmod >= 0 else item

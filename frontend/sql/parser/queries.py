@@ -599,7 +599,9 @@ class Parser(ExpressionParser):
         position = self.begin("tablesample")
         if self.type in COLUMN_NAMES and self.type not in TYPE_FUNCTION_NAMES and self.ahead() != ".":
             raise self.error(self.index + 1)
-        method = [self.type_function_name()] if self.ahead() != "." else self.qualified_name()
+        start = self.position
+        names = [self.type_function_name()] if self.ahead() != "." else self.qualified_name()
+        method = ast.FunctionCall(names, [], position=start)
         arguments = self.enclosed(self.expressions)
         repeatable = self.enclosed(self.expression) if self.accept("repeatable") else None
         return ast.TableSample(method, arguments, repeatable, position=position)

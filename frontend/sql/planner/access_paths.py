@@ -37,6 +37,7 @@ from frontend.sql.planner.probes import Probes
 from frontend.types import oids
 from frontend.types.collators import Collator, same_order
 from frontend.types.pg_type import pg_type_rows
+from frontend.types.registry import element_type
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Index, Table
 from storage.encoding.keys import KeyColumn, is_indexable
@@ -584,6 +585,8 @@ def _search(
                 left, right, operator = right, left, _GIN_COMMUTED.get(operator, "")
             if operator == "=" and not is_key_compatible(expression.type, right.type):
                 continue
+            if element_type(expression.type) and not element_type(right.type):
+                continue  # ltree[] @> ltree is not the containment of arrays.
             if operator in known and stripped(left) == expression and _independent(right, own):
                 found.append(InvertedCondition(part=part, operator=operator, operand=right))
                 used.append(condition)

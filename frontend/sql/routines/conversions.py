@@ -25,6 +25,7 @@ from frontend.types.casts import CastPath
 from frontend.types.records import field_types
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Column
+from storage.catalog.type_oids import HSTORE, form_of
 from storage.encoding.records import record_class_for
 
 if TYPE_CHECKING:
@@ -150,6 +151,7 @@ def _with_part(
     step, column = steps[0], Column(number=1, name=name, type=whole.type, typmod=whole.typmod)
     if isinstance(step, list):
         is_slice, element = any(index.slice for index in step), types.element(whole.type)
+        element = oids.TEXT if form_of(whole.type) == HSTORE else element
         part = logical.Subscript(
             type=types.base(whole.type)[0] if is_slice or not element else element,
             typmod=whole.typmod,

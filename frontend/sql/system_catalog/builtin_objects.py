@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from frontend.builtin import catalog_rows
-from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.extensions import EXTENSION_METHODS
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.procs import QUALIFIED_PROCS, newer_procs
 from frontend.evaluation.context import Context
@@ -24,7 +24,7 @@ for _name in ("pg_amop", "pg_amproc", "pg_cast", "pg_language", "pg_operator", "
 
 @rows_of("pg_catalog", "pg_am")
 def _pg_am(context: Context) -> Iterable[Row]:
-    added = VECTOR_METHODS if "vector" in context.catalog.extensions else {}
+    added = {name: oid for name, (owner, oid) in EXTENSION_METHODS.items() if owner in context.catalog.extensions}
     return [*catalog_rows.builtin_rows("pg_am"), *[(oid, name, 0, "i") for name, oid in added.items()]]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from frontend.builtin.procs import proc_by_oid
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.references import known_references
 from frontend.sql.system_catalog import registry
@@ -154,7 +155,7 @@ _PARTS = {
 
 def _triggers(relation: Table | View) -> Iterator[Row]:
     for trigger in relation.triggers:
-        if trigger.function >= FIRST_USER_OID:
+        if trigger.function >= FIRST_USER_OID or "." in proc_by_oid(trigger.function).name:
             yield (TRIGGER_OID, trigger.oid, 0, PROC_OID, trigger.function, 0, "n")
         for oid in filter(None, (relation.oid, trigger.foreign_table)):
             yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, oid, 0, "a")

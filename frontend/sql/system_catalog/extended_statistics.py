@@ -49,7 +49,7 @@ def pg_get_statisticsobjdef_columns(context: Context, oid: int) -> str | None:
         KeyPart(number=0, expression=each) for each in item.expressions
     ]
     table = context.catalog.table(item.table)
-    return ", ".join([object_ddl.key_definition(context, table, part, readable=True) for part in parts])
+    return ", ".join([object_ddl.key_definition(context, table, part, "btree", readable=True) for part in parts])
 
 
 @scalar("pg_get_statisticsobjdef(oid)", context=True)

@@ -331,7 +331,7 @@ _METHOD_PROPERTIES = {
 _INDEX_PROPERTIES = {
     "clusterable": {"btree", "gist"},
     "index_scan": {"btree", "hash", "gist", "spgist"},
-    "bitmap_scan": {"btree", "hash", "gist", "gin", "spgist", "brin"},
+    "bitmap_scan": {"btree", "hash", "gist", "gin", "spgist", "brin", "bloom"},
     "backward_scan": {"btree", "hash"},
 }
 """The access methods that have each property."""

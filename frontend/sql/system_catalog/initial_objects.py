@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from frontend.access.privileges import OWN_RELATION_ACL, initial_acls
 from frontend.builtin import catalog_rows
-from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.extensions import EXTENSION_METHODS, EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.procs import SYS_PROCS
 from frontend.evaluation.context import Context
@@ -33,6 +33,7 @@ from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
 
 PLPGSQL_EXTENSION_OID = 13002
+_ACCESS_METHOD_CLASS = 2601
 _DEFAULT_ACL_BASE = 0x80000000
 PLPGSQL = EXTENSIONS["plpgsql"]
 _CLASSES = {"schema": NAMESPACE_OID, "relation": CLASS_OID, "function": PROC_OID}
@@ -88,7 +89,8 @@ def _pg_available_extensions(context: Context) -> Iterator[Row]:
 def _pg_available_extension_versions(context: Context) -> Iterator[Row]:
     for fact in EXTENSIONS.values():
         installed = _installed(context, fact.name) == fact.release
-        yield (fact.name, fact.release, installed, True, True, fact.relocatable, fact.schema, None, fact.comment)
+        place = fact.relocatable, fact.schema
+        yield (fact.name, fact.release, installed, True, fact.is_trusted, *place, None, fact.comment)
 
 
 def extension_members(context: Context) -> Iterator[Row]:
@@ -105,8 +107,12 @@ def extension_members(context: Context) -> Iterator[Row]:
     for extension, row in extension_operator_classes(context.catalog):
         for class_oid in (OPERATOR_CLASS_OID, OPERATOR_FAMILY_OID):
             yield (class_oid, row[0], 0, EXTENSION_OID, extension.oid, 0, "e")
+    for name, oid in EXTENSION_METHODS.values():
+        if name in context.catalog.extensions:
+            yield (_ACCESS_METHOD_CLASS, oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "e")
     for extension in context.catalog.extensions.values():
         for _, type_oid in EXTENSIONS[extension.name].types:
-            yield (TYPE_OID, type_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+            if type_oid in context.catalog.objects:
+                yield (TYPE_OID, type_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
         for relation_oid in extension.relations:
             yield (CLASS_OID, relation_oid, 0, EXTENSION_OID, extension.oid, 0, "e")

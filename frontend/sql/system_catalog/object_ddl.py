@@ -10,7 +10,8 @@ import re
 from collections.abc import Sequence as Items
 
 from frontend.access.acl import HISTORY
-from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.extensions import EXTENSION_CLASSES
+from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.lookup import functions_named
 from frontend.evaluation.context import Context
@@ -235,7 +236,8 @@ def constraint_definition(
 
 def _exclusion_definition(context: Context, table: Table, index: Index, *, readable: bool) -> str:
     parts = [
-        f"{key_definition(context, table, part, readable=readable)} WITH {operator_text(context, operator, part.type)}"
+        f"{key_definition(context, table, part, index.method, readable=readable)}"
+        f" WITH {operator_text(context, operator, part.type)}"
         for part, operator in zip(index.key, index.operators, strict=True)
     ]
     text = f"EXCLUDE USING {index.method} ({', '.join(parts)}){_included(table, index)}{_options(index)}"
@@ -320,23 +322,23 @@ def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool =
     return text if is_call(parsed_expression(text)) else f"({text})"
 
 
-def _operator_class_text(context: Context, name: str) -> str:
-    catalog = context.catalog
-    for extension in catalog.extensions.values():
-        if name in EXTENSIONS[extension.name].operator_classes:
-            schema = catalog.objects[extension.schema].name
-            if schema not in context.search_path:
-                return f"{quote_identifier(schema)}.{quote_identifier(name)}"
-    return quote_identifier(name)
+def _operator_class_text(context: Context, part: KeyPart, method: str) -> str:
+    catalog, text = context.catalog, quote_identifier(part.operator_class or "")
+    for each in EXTENSION_CLASSES:
+        if (each.name, each.method) == (part.operator_class, method) and each.extension in catalog.extensions:
+            schema = schema_of(catalog, each.extension)
+            text = text if schema in context.search_path else f"{quote_identifier(schema)}.{text}"
+    options = ", ".join([f"{name}='{value}'" for name, value in part.class_options])
+    return f"{text} ({options})" if options else text
 
 
-def key_definition(context: Context, table: Table, part: KeyPart, *, readable: bool = False) -> str:
+def key_definition(context: Context, table: Table, part: KeyPart, method: str, *, readable: bool = False) -> str:
     """Return one part of an index key or partition key, with its collation, operator class and order."""
     text = _key_text(context, table, part, readable=readable)
     if part.collation:
         text += f" COLLATE {written_collation(context.catalog, part.collation, context.search_path)}"
     if part.operator_class:
-        text += f" {_operator_class_text(context, part.operator_class)}"
+        text += f" {_operator_class_text(context, part, method)}"
     if part.descending:
         text += " DESC"
         if not part.nulls_first:
@@ -356,7 +358,7 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     name = qualified_name(catalog, table) if qualified else relation_text(context, table)
     if table.partition_key is not None:
         name = f"ONLY {name}"
-    keys = [key_definition(context, table, part, readable=not qualified) for part in index.key]
+    keys = [key_definition(context, table, part, index.method, readable=not qualified) for part in index.key]
     # Without quotes, the statement would be read as CREATE INDEX ASYNC.
     index_name = '"async"' if index.name == "async" else quote_identifier(index.name)
     text = (

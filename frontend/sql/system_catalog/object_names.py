@@ -10,6 +10,7 @@ import re
 from functools import cache
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import functions_named, searched_schemas, written_name
 from frontend.builtin.procs import Proc, operator_by_oid, operator_named, operators_by_name
@@ -193,6 +194,7 @@ def type_from_text(text: str, context: Context) -> int:
     for oid, known in _system_types().items():
         if known == builtin and (not schemas or schemas[-1] == "pg_catalog"):
             return oid
+    refuse_missing(context.catalog, "type", builtin)
     raise SqlError("42704", f'type "{text}" does not exist')
 
 
@@ -234,6 +236,7 @@ def procedure_from_text(text: str, context: Context) -> int:
     for proc in functions_named(context.catalog, context.search_path, split_name(name)):
         if proc.argument_types == wanted:
             return proc.oid
+    refuse_missing(context.catalog, "function", split_name(name)[-1])
     raise SqlError("42883", f'function "{text}" does not exist')
 
 
@@ -241,6 +244,7 @@ def function_from_text(text: str, context: Context) -> int:
     """Parse a regproc: return the function's OID. Raise 42883 if there is none, 42725 if it is overloaded."""
     found = functions_named(context.catalog, context.search_path, split_name(text))
     if not found:
+        refuse_missing(context.catalog, "function", split_name(text)[-1])
         raise SqlError("42883", f'function "{text}" does not exist')
     if len({proc.argument_types for proc in found}) > 1:
         raise SqlError("42725", f'more than one function named "{text}"')

@@ -36,13 +36,14 @@ def _pg_inherits(context: Context, objects: Objects) -> Iterator[Row]:
 def _pg_partitioned_table(context: Context, objects: Objects) -> Iterator[Row]:
     for item in objects:
         if isinstance(item, Table) and (key := item.partition_key) is not None:
+            method = "hash" if key.strategy == "h" else "btree"
             yield (
                 item.oid,
                 key.strategy,
                 len(key.parts),
                 next((each.table for each in item.partitions if each.is_default), 0),
                 [part.number for part in key.parts],
-                [operator_class_oid(part, "hash" if key.strategy == "h" else "btree") for part in key.parts],
+                [operator_class_oid(context.catalog, part, method) for part in key.parts],
                 [key_collation(item, part) for part in key.parts],
                 shown(context.catalog, *[part.expression for part in key.parts]),
             )
@@ -56,7 +57,7 @@ def pg_get_partkeydef(context: Context, oid: int) -> str | None:
     table = context.catalog.objects.get(oid)
     if not isinstance(table, Table) or table.partition_key is None:
         return None
-    parts = [object_ddl.key_definition(context, table, part) for part in table.partition_key.parts]
+    parts = [object_ddl.key_definition(context, table, part, "btree") for part in table.partition_key.parts]
     return f"{STRATEGIES[table.partition_key.strategy]} ({', '.join(parts)})"
 
 

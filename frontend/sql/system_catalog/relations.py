@@ -12,20 +12,21 @@ from typing import Any, NamedTuple
 
 from frontend.access.privileges import builtin_access
 from frontend.builtin import catalog_rows
-from frontend.builtin.extensions import EXTENSIONS, VECTOR_CLASSES, VECTOR_METHODS
-from frontend.builtin.procs import operator_named
+from frontend.builtin.extensions import EXTENSION_CLASSES, EXTENSION_METHODS, ExtensionClass
+from frontend.builtin.procs import operator_named, type_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.definitions import parse_query
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.types import Types
 from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible, is_preferred
-from frontend.types.registry import LIKE_BUILT_IN, is_known_type
+from frontend.types.registry import is_known_type, like_built_in
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -69,14 +70,12 @@ PROC_OID = 1255
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
-ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000} | VECTOR_METHODS
+ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000} | {
+    name: oid for name, (_, oid) in EXTENSION_METHODS.items()
+}
 """The OID of each access method in pg_am."""
 OPERATOR_CLASS_OID = 2616
 OPERATOR_FAMILY_OID = 2753
-TRIGRAM_CLASSES = {"gin_trgm_ops": ("gin", 15883), "gist_trgm_ops": ("gist", 14900)}
-"""The access method and OID of each of pg_trgm's operator classes."""
-_EXTENDED_CLASSES = {"gin": 0x80000000, "gist": 0x90000000}
-"""The OID of a btree_gin or btree_gist operator class is this offset plus the OID of the type's btree class."""
 
 # Objects without their own catalog record get OIDs in the upper half of the OID space, derived from their parent's OID.
 _DEFAULT_BASE = 0x80000000
@@ -370,8 +369,7 @@ def _operator_classes(method: str) -> tuple[dict[int, int], dict[str, int]]:
 def default_operator_class(type_oid: int, method: str = "btree") -> int:
     """Return the OID of the type's default operator class for `method`, or 0 (GetDefaultOpClass)."""
     by_type, _ = _operator_classes(method)
-    form = form_of(type_oid)
-    form = LIKE_BUILT_IN.get(form, form)
+    form = like_built_in(type_oid)
     if not holds_labels(type_oid) and is_known_type(form):
         type_oid = form
     if type_oid in by_type:
@@ -380,58 +378,49 @@ def default_operator_class(type_oid: int, method: str = "btree") -> int:
     return by_type[max(fitting, key=is_preferred)] if fitting else 0
 
 
-def operator_class_name(type_oid: int) -> str:
-    """Return the name of the type's default btree operator class."""
-    wanted = default_operator_class(type_oid)
-    return next(name for name, oid in _operator_classes("btree")[1].items() if oid == wanted)
+def installed_classes(catalog: Catalog, method: str) -> list[ExtensionClass]:
+    """Return the operator classes that the installed extensions have for an access method."""
+    return [each for each in EXTENSION_CLASSES if each.method == method and each.extension in catalog.extensions]
 
 
-def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
+def extension_class(catalog: Catalog, name: str | None, type_oid: int, method: str) -> ExtensionClass | None:
+    """Return the extension's operator class with this name, or for None the type's default. Return None if built in."""
+    classes = installed_classes(catalog, method)
+    if name is not None or not classes:
+        return next((each for each in classes if each.name == name), None)
+    base = Types(catalog).base(type_oid)[0]
+    defaults = {type_named(each.type): each for each in classes if each.is_default}
+    if base in defaults or default_operator_class(base, method):
+        return defaults.get(base)
+    fitting = [each for each in defaults if is_binary_coercible(base, each)]
+    return defaults[max(fitting, key=is_preferred)] if fitting else None
+
+
+def operator_class_oid(catalog: Catalog, part: KeyPart, method: str) -> int:
     """Return the OID of an index key column's operator class."""
-    if method in VECTOR_METHODS:
-        return VECTOR_CLASSES[method, part.operator_class or "vector_l2_ops"]
+    if (found := extension_class(catalog, part.operator_class, part.type, method)) is not None:
+        return found.oid
     if part.operator_class:
-        return _operator_classes(method)[1].get(part.operator_class) or TRIGRAM_CLASSES[part.operator_class][1]
-    return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
+        return _operator_classes(method)[1][part.operator_class]
+    # Earlier releases let btree_gin and btree_gist index every type that has an order.
+    return default_operator_class(part.type, method) or default_operator_class(part.type)
 
 
-def operator_family_name(part: KeyPart, method: str) -> str:
-    """Return the name of the family of an index key column's operator class, which must be a built-in one."""
-    family = next(
-        row[5] for row in catalog_rows.builtin_rows("pg_opclass") if row[0] == operator_class_oid(part, method)
-    )
-    return str(next(row[2] for row in catalog_rows.builtin_rows("pg_opfamily") if row[0] == family))
+def operator_family_name(catalog: Catalog, part: KeyPart, method: str) -> str:
+    """Return the name of the family of an index key column's operator class."""
+    oid = operator_class_oid(catalog, part, method)
+    own = [row for _, row in extension_operator_classes(catalog)]
+    family = next(row[5] for row in (*catalog_rows.builtin_rows("pg_opclass"), *own) if row[0] == oid)
+    return str(next(row[2] for row in (*catalog_rows.builtin_rows("pg_opfamily"), *own) if row[0] == family))
 
 
 def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Row]]:
-    """Yield (extension, pg_opclass row) for the operator classes of installed extensions.
-
-    Each class is the only member of an operator family with the same name and OID.
-    """
-    extension = catalog.extensions.get("pg_trgm")
-    if extension is not None:
-        place = extension.schema, extension.owner
-        for name, (method, oid) in TRIGRAM_CLASSES.items():
-            yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, 25, False, 23)
-    if (extension := catalog.extensions.get("vector")) is not None:
-        types = dict(EXTENSIONS["vector"].types, bit=1560)
-        for (method, name), oid in VECTOR_CLASSES.items():
-            own = (oid, types[name.partition("_")[0]], (method, name) == ("ivfflat", "vector_l2_ops"), 0)
-            yield extension, (oid, ACCESS_METHODS[method], name, extension.schema, extension.owner, *own)
-    for method, offset in _EXTENDED_CLASSES.items():
-        extension = catalog.extensions.get(f"btree_{method}")
-        for row in () if extension is None else catalog_rows.builtin_rows("pg_opclass"):
-            if extension and row[1] == ACCESS_METHODS["btree"] and row[7] and needs_btree_class(row[6], method):
-                name, oid = f"gist_{row[2]}" if method == "gist" else row[2], offset + row[0]
-                place = extension.schema, extension.owner
-                yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, row[6], True, 0)
-
-
-def needs_btree_class(type_oid: int, method: str) -> bool:
-    """Check whether the type's default operator class for `method` is that of btree_gin or btree_gist."""
-    is_extended = method in _EXTENDED_CLASSES and not default_operator_class(type_oid, method)
-    is_container = bool(default_operator_class(type_oid, "gin"))
-    return is_extended and not is_container and bool(default_operator_class(type_oid))
+    """Yield (extension, pg_opclass row) for the operator classes of installed extensions."""
+    for each in EXTENSION_CLASSES:
+        if (extension := catalog.extensions.get(each.extension)) is not None:
+            key_type = oids.INT4 if each.extension == "pg_trgm" else 0
+            own = each.oid, type_named(each.type), each.is_default, key_type
+            yield extension, (each.oid, ACCESS_METHODS[each.method], each.name, extension.schema, extension.owner, *own)
 
 
 @rows_of("pg_catalog", "pg_opclass")
@@ -482,7 +471,7 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             table.replica_index == item.oid,
             [*(part.number for part in item.key), *item.include],
             collations,
-            [operator_class_oid(part, item.method) for part in item.key],
+            [operator_class_oid(catalog, part, item.method) for part in item.key],
             [(1 if part.descending else 0) | (2 if part.nulls_first else 0) for part in item.key],
             shown(catalog, *[part.expression for part in item.key]),
             shown(catalog, item.predicate),

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.procs import proc_by_oid
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
 from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import object_ddl
 from frontend.sql.system_catalog.members import member_name
+from frontend.sql.system_catalog.object_names import function_to_text
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
 from storage.catalog.objects import Relation, Routine, Table, Trigger, View
 
@@ -75,7 +75,7 @@ def _action(context: Context, trigger: Trigger) -> str:
     if isinstance(routine, Routine):
         name = member_name(context.catalog, routine, context.search_path).removesuffix("()")
     else:
-        name = proc_by_oid(trigger.function).name
+        name = function_to_text(trigger.function, context) or ""
     arguments = ", ".join(["'" + text.replace("'", "''") + "'" for text in trigger.arguments])
     return f"EXECUTE FUNCTION {name}({arguments})"
 

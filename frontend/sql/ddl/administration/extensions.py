@@ -15,7 +15,7 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps, as_generator, executes
+from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps, executes
 from frontend.sql.ddl.grants import privileges
 from frontend.sql.ddl.kinds import RecordKind, implements
 from frontend.sql.ddl.tables import views
@@ -46,33 +46,40 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
     _check_release(node.name, node.release)
     schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     denied = f'permission denied to create extension "{node.name}"'
-    if fact.views and not context.principal.is_superuser:  # Their owner could redefine them for all readers.
+    if not (fact.is_trusted or context.principal.is_superuser):
         raise SqlError("42501", denied, hint="Must be superuser to create this extension.")
     if "C" not in context.principal.database_privileges():
         raise SqlError("42501", denied, hint="Must have CREATE privilege on current database to create this extension.")
-    owner = names.current_role_oid(environment)
-    for name, _ in fact.types:
-        user_types.require_free_name(environment, schema.oid, name)
     extension = Extension(
         oid=environment.draft.new_oid(),
         name=node.name,
-        owner=owner,
+        owner=names.current_role_oid(environment),
         comment=fact.comment,
         schema=schema.oid,
         release=fact.release,
         database=catalog.database_oid,
-        types=tuple(
-            [
-                ExtensionType(oid=oid, name=name, owner=owner, schema=schema.oid, extension=node.name)
-                for name, oid in fact.types
-            ]
-        ),
     )
-    environment.draft.put(extension)
-    if fact.views:
-        relations = yield from _create_views(environment, schema.name, fact.views)
-        environment.draft.put(msgspec.structs.replace(extension, relations=relations))
+    yield from _install(environment, extension)
     return "CREATE EXTENSION"
+
+
+def _install(environment: DdlEnvironment, extension: Extension) -> Generator[Batch, None, bool]:
+    """Store an extension with the types and views that it does not have yet. Return whether there were any."""
+    catalog, fact = environment.draft.catalog, EXTENSIONS[extension.name]
+    is_new = extension.name not in catalog.extensions
+    types = [
+        ExtensionType(oid=oid, name=name, owner=extension.owner, schema=extension.schema, extension=extension.name)
+        for name, oid in fact.types
+        if oid not in catalog.objects
+    ]
+    for each in types:
+        user_types.require_free_name(environment, extension.schema, each.name)
+    if is_new or types:
+        environment.draft.put(extension := msgspec.structs.replace(extension, types=(*extension.types, *types)))
+    if missing := fact.views[len(extension.relations) :]:
+        relations = yield from _create_views(environment, catalog.objects[extension.schema].name, missing)
+        environment.draft.put(msgspec.structs.replace(extension, relations=extension.relations + relations))
+    return bool(types or missing)
 
 
 def _create_views(
@@ -115,20 +122,21 @@ def require_extension(environment: DdlEnvironment, name: str) -> Extension:
 
 
 @executes(ast.AlterExtension)
-@as_generator
-def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> str:
-    """Execute ALTER EXTENSION … UPDATE or SET SCHEMA."""
+def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> Steps:
+    """Execute ALTER EXTENSION … SET SCHEMA, or UPDATE, which adds what an earlier release of Boreal did not install."""
     extension = require_extension(environment, node.name)
     names.require_owner(environment, extension)
     if node.schema is None:
         _check_release(node.name, node.release)
-        release = extension.release
-        environment.context.notice("00000", f'version "{release}" of extension "{node.name}" is already installed')
+        if not (yield from _install(environment, extension)):
+            message = f'version "{extension.release}" of extension "{node.name}" is already installed'
+            environment.context.notice("00000", message)
         return "ALTER EXTENSION"
     schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     if schema.oid != extension.schema:
         for _, oid in EXTENSIONS[node.name].types:
-            user_types.move(environment, oid, schema)
+            if oid in environment.draft.catalog.objects:
+                user_types.move(environment, oid, schema)
         catalog = environment.draft.catalog
         for view in map(catalog.objects.get, extension.relations):
             if isinstance(view, View):

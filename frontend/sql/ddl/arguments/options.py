@@ -59,6 +59,7 @@ INDEX_OPTIONS: dict[str, dict[str, str | _Range]] = {
     "hnsw": {"m": (2, 100), "ef_construction": (4, 1000)},
     "ivfflat": {"lists": (1, 32768)},
     "brin": {"pages_per_range": (1, 131072), "autosummarize": _BOOLEAN},
+    "bloom": {"length": (1, 4096), **{f"col{number}": (1, 4095) for number in range(1, 33)}},
 }
 """Index options by access method."""
 VIEW_OPTIONS: dict[str, str | _Range] = {

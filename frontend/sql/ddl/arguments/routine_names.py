@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from frontend.access.privileges import not_owner
+from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.lookup import functions_named, written_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
@@ -38,6 +39,8 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
     if len(signature.names) > 1 and signature.names[-2] not in registry.SYSTEM_SCHEMAS:
         environment.context.principal.require_schema(names.find_schema(environment, signature.names[-2]), "U")
     procs, word = functions_named(catalog, path, signature.names), "function" if kind == "routine" else kind
+    if not procs:
+        refuse_missing(catalog, "function", signature.names[-1])
     if signature.arguments is None:
         visible = {proc.argument_types: proc for proc in reversed(procs) if proc.kind in KINDS[kind]}
         if not visible:

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from frontend.access.privileges import denied
+from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import functions_named
 from frontend.errors import SqlError, unsupported
@@ -99,6 +100,7 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
                 put_triggers(environment, partition, [each for each in partition.triggers if each is not own])
     put_triggers(environment, relation, [*[each for each in relation.triggers if each is not old], trigger])
     draft.rely_on(*[oid for oid in (function, trigger.foreign_table) if oid >= FIRST_USER_OID])
+    draft.rely_on(*[extension.oid for extension, proc in installed_functions(draft.catalog) if proc.oid == function])
     return "CREATE TRIGGER"
 
 

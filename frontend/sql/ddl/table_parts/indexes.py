@@ -7,14 +7,14 @@ CONCURRENTLY or ASYNC, the transaction creates only the catalog record and a bac
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
-from frontend.builtin.extensions import EXTENSIONS, VECTOR_METHODS
+from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.builtin.lookup import index_calls_routine
-from frontend.builtin.procs import proc_by_oid
+from frontend.builtin.procs import proc_by_oid, type_named
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.operations import make_operator
@@ -22,6 +22,7 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.options import checked_options
 from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import index_jobs, table_rewrite, vector_indexes
@@ -32,20 +33,22 @@ from frontend.sql.plan import logical
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.relations import (
     ACCESS_METHODS,
-    TRIGRAM_CLASSES,
     default_operator_class,
-    needs_btree_class,
+    extension_class,
     operator_family_name,
 )
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
-from storage.catalog.type_oids import LQUERY_OID, LTREE, form_of
+from storage.catalog.type_oids import LTREE, form_of
 from storage.encoding import keys
 
 KEY_COLUMNS_MAX = 32
 _SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)
+_INVERTED_BY = ("bloom", "hstore", "intarray", "pg_trgm")
+"""The extensions whose operator classes make an inverted index."""
 
 
 def check_unique_index(table: Table, index: Index) -> None:
@@ -131,12 +134,13 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
             raise SqlError("42809", f"operator {shown} is not commutative", detail=detail)
         is_range = bool(default_operator_class(part.type, "gist"))
         if name != "=" and (index.method in ("btree", "hash") or (is_range and name == "<>")):
+            family = operator_family_name(environment.draft.catalog, part, index.method)
             raise SqlError(
                 "42809",
-                f'operator {shown} is not a member of operator family "{operator_family_name(part, index.method)}"',
+                f'operator {shown} is not a member of operator family "{family}"',
                 detail="The exclusion operator must be related to the index operator class for the constraint.",
             )
-        if not keys.is_indexable(part.type) or part.operator_class in TRIGRAM_CLASSES:
+        if not keys.is_indexable(part.type) or part.operator_class == "gist_trgm_ops":
             raise unsupported(f"an exclusion constraint with operator {shown}")
 
 
@@ -181,7 +185,9 @@ def index_record(
     environment.context.principal.require_schema(names.schema_of(environment, table), "C")
     if len(elements) + len(including) > KEY_COLUMNS_MAX:
         raise SqlError("54011", f"cannot use more than {KEY_COLUMNS_MAX} columns in an index")
-    parts = [key_part(environment, table, element, method) for element in elements]
+    parts = [
+        key_part(environment, table, element, method, needs_keys=unique or bool(constraint)) for element in elements
+    ]
     included = [_included(table, element) for element in including]
     where = None if predicate is None else _predicate_text(environment, table, predicate)
     if name is None:
@@ -205,22 +211,29 @@ def index_record(
         options=options or {},
         immediate=immediate,
         method=method,
-        structure=_structure(method, parts),
+        structure=_structure(environment.draft.catalog, method, parts),
     )
 
 
-def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
+def _structure(catalog: Catalog, method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
     """Choose how to store an index whose access method Boreal does not implement itself.
 
     A B-tree answers the comparisons that BRIN, and GiST on scalar types, are used for. An inverted index answers
-    pattern searches. Nothing speeds up the search for overlapping ranges or networks, so such an index has no entries.
+    pattern searches, containment, and the equality on any columns that Bloom is used for. Nothing speeds up the search
+    for overlapping ranges or networks, and keys cannot hold tsvector or tsquery, so such an index has no entries.
     """
-    if method not in ("gist", "spgist"):
-        return "none" if method in VECTOR_METHODS else ""
-    if all(part.operator_class == "gist_trgm_ops" or form_of(part.type) == oids.TSVECTOR for part in parts):
+    has_keys = all(keys.is_indexable(part.type) for part in parts)
+    if method not in ("gist", "spgist", "bloom"):
+        return "none" if method in VECTOR_METHODS or not (has_keys or method == "gin") else ""
+    classes = [extension_class(catalog, part.operator_class, part.type, method) for part in parts]
+    owners = [each and each.extension for each in classes]
+    pairs = zip(owners, parts, strict=True)
+    if all(owner in _INVERTED_BY or form_of(part.type) == oids.TSVECTOR for owner, part in pairs):
         return "inverted"
-    is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
-    return "" if is_scalar and all(keys.is_indexable(part.type) for part in parts) else "none"
+    is_scalar = owners[0] == "btree_gist" or form_of(parts[0].type) == LTREE
+    if method == "spgist":
+        is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
+    return "" if is_scalar and has_keys else "none"
 
 
 def _predicate_text(environment: DdlEnvironment, table: Table, predicate: ast.Expression) -> str:
@@ -258,12 +271,15 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
         )
         if part.collation and (part.expression is not None or after.columns[part.number - 1].collation):
             element.collation = collation_names(environment.draft.catalog, part.collation)
-        return key_part(environment, after, element, index.method)
+        made = key_part(environment, after, element, index.method, needs_keys=index.unique or bool(index.operators))
+        if not part.class_options:
+            return made
+        return msgspec.structs.replace(made, operator_class=part.operator_class, class_options=part.class_options)
 
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
         predicate = _predicate_text(environment, after, tree_of(predicate))
-    structure = "" if index.operators else _structure(index.method, key)
+    structure = "" if index.operators else _structure(environment.draft.catalog, index.method, key)
     index = msgspec.structs.replace(index, key=key, predicate=predicate, structure=structure)
     check_exclusion(environment, index)
     return index
@@ -327,9 +343,19 @@ def _expression_name(expression: ast.Expression | None) -> str:
     return "expr"
 
 
-def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
-    """Resolve one column or expression of an index or of a partition key."""
-    types = Types(environment.draft.catalog)
+def key_part(
+    environment: DdlEnvironment,
+    table: Table,
+    element: ast.IndexElement,
+    method: IndexMethod,
+    *,
+    needs_keys: bool = True,
+) -> KeyPart:
+    """Resolve one column or expression of an index or of a partition key.
+
+    Args:
+        needs_keys: Raise 0A000 for a type that only an index without entries, or an inverted one, can have.
+    """
     expression: str | None = None
     name, node = element.name, element.expression
     written = element.collation
@@ -355,22 +381,16 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
     if collation == CONFLICT:
         hint = "Use the COLLATE clause to set the collation explicitly."
         raise SqlError("42P22", "could not determine which collation to use for index expression", hint=hint)
-    extensions = environment.draft.catalog.extensions
-    has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
-    if form_of(type_oid) == LTREE or type_oid == LQUERY_OID:
-        if method not in ("btree", "hash", "gist") or type_oid == LQUERY_OID:
-            name = "lquery" if type_oid == LQUERY_OID else "ltree"
-            raise SqlError("42704", f'data type {name} has no default operator class for access method "{method}"')
-        has_extended_class = method == "gist"
+    catalog, options = environment.draft.catalog, dict[str, str]()
     if method in VECTOR_METHODS:
-        operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
+        operator_class = vector_indexes.checked_class(catalog, element, method, type_oid, typmod)
     else:
-        if not element.opclass or not keys.is_indexable(type_oid):
-            _check_indexable(types, type_oid, "btree" if has_extended_class else method)
-        operator_class = _operator_class(element, type_oid, types, method, extensions)
-    for name, extension in extensions.items():
-        if operator_class in EXTENSIONS[name].operator_classes or (has_extended_class and name == f"btree_{method}"):
-            environment.draft.rely_on(extension.oid)
+        operator_class, options = _operator_class(catalog, element, type_oid, method)
+    if not keys.is_indexable(type_oid) and (needs_keys or form_of(type_oid) not in _SEARCH_TYPES):
+        use = "a constraint or partition key" if needs_keys else "a B-tree index" if method == "btree" else "an index"
+        raise unsupported(f"{use} on values of type {Types(catalog).name(type_oid)}")
+    if (added := extension_class(catalog, operator_class, type_oid, method)) is not None:
+        environment.draft.rely_on(catalog.extensions[added.extension].oid)
     return KeyPart(
         number=number,
         expression=expression,
@@ -381,6 +401,7 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         operator_class=operator_class,
         collation=collation if written and collation != own else 0,
         locale=_key_locale(environment, element, method, collation, type_oid),
+        class_options=tuple(options.items()),
     )
 
 
@@ -388,7 +409,7 @@ def _key_locale(
     environment: DdlEnvironment, element: ast.IndexElement, method: IndexMethod, collation: int, type_oid: int
 ) -> Locale | None:
     """Return the locale of an index part's keys. Hash indexes and the pattern operator classes need only equality."""
-    locale = key_locale(environment.draft.catalog, collation, type_oid) if method != "gin" else None
+    locale = key_locale(environment.draft.catalog, collation, type_oid) if method not in ("gin", "bloom") else None
     by_pattern = bool(element.opclass) and element.opclass[-1].endswith("_pattern_ops")
     if locale is not None and by_pattern and not locale.is_deterministic:
         raise unsupported(f'a nondeterministic collation with the operator class "{element.opclass[-1]}"')
@@ -396,38 +417,32 @@ def _key_locale(
     return None if is_exact and (by_pattern or method == "hash") else locale
 
 
-def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
-    """Raise an error if the type cannot be an index key.
-
-    Raises:
-        SqlError: 42704 if the type has no default operator class, as in PostgreSQL; 0A000 if PostgreSQL can index the
-            type but Boreal cannot.
-    """
-    if not default_operator_class(types.plain(type_oid), method):
-        raise vector_indexes.no_default_class(types.name(type_oid), method)
-    if not keys.is_indexable(type_oid) and (method in ("btree", "hash") or form_of(type_oid) not in _SEARCH_TYPES):
-        hint = "To search it with @@, create the index USING gin." if form_of(type_oid) == oids.TSVECTOR else None
-        shown = "B-tree" if method == "btree" else method
-        raise unsupported(f"a {shown} index on values of type {types.name(type_oid)}", hint=hint)
-
-
 def _operator_class(
-    element: ast.IndexElement, type_oid: int, types: Types, method: IndexMethod, extensions: Collection[str]
-) -> str | None:
-    """Return the name of the element's operator class, or None if it is the type's default.
+    catalog: Catalog, element: ast.IndexElement, type_oid: int, method: IndexMethod
+) -> tuple[str | None, dict[str, str]]:
+    """Return the name of the element's operator class, or None if it is the type's default, and its parameters.
 
     Raises:
-        SqlError: 42704 if the class does not exist, 42804 if it does not accept the type.
+        SqlError: 42704 if the class does not exist, 42804 if it does not accept the type, 22023 for a parameter.
     """
+    types = Types(catalog)
+    default, base = extension_class(catalog, None, type_oid, method), types.base(type_oid)[0]
     if not element.opclass:
-        return None
+        # ltree has its representation in common with types that have other operator classes.
+        is_foreign = form_of(base) == LTREE and method != "hash"
+        if default is None and (is_foreign or not default_operator_class(types.plain(type_oid), method)):
+            raise vector_indexes.no_default_class(types.name(type_oid), method)
+        return None, {}
     name = element.opclass[-1]
+    if (added := extension_class(catalog, name, type_oid, method)) is not None:
+        if not is_binary_coercible(base, type_named(added.type)):
+            raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')
+        if element.opclass_options and not added.options:
+            raise SqlError("22023", f"operator class {name} has no options")
+        options = checked_options(element.opclass_options, dict(added.options or {}))
+        return None if added is default and not options else name, options
     if element.opclass_options and method in ("gist", "brin"):
         raise unsupported(f'a parameter of the operator class "{name}"', hint="Omit the parameters in parentheses.")
-    if name in TRIGRAM_CLASSES and TRIGRAM_CLASSES[name][0] == method and "pg_trgm" in extensions:
-        if not is_binary_coercible(type_oid, oids.TEXT):
-            raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')
-        return name
     for row in system_facts.builtin_rows("pg_opclass"):
         _, method_oid, class_name, _, _, _, input_type, is_default, _ = row
         if method_oid != ACCESS_METHODS[method] or class_name != name:
@@ -436,7 +451,7 @@ def _operator_class(
             raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')
         if element.opclass_options:
             raise SqlError("22023", f"operator class {name} has no options")
-        return None if is_default else name
+        return None if is_default and default is None else name, {}
     raise SqlError("42704", f'operator class "{name}" does not exist for access method "{method}"')
 
 

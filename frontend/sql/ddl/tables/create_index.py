@@ -6,7 +6,7 @@ from typing import cast
 
 import msgspec
 
-from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.extensions import EXTENSION_METHODS
 from frontend.builtin.lookup import index_calls_routine
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
@@ -34,7 +34,10 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         raise SqlError("0A000", f'cannot create index on partitioned table "{found.name}" concurrently')
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
-    if node.method in VECTOR_METHODS and "vector" not in environment.draft.catalog.extensions:
+    if (
+        node.method in EXTENSION_METHODS
+        and EXTENSION_METHODS[node.method][0] not in environment.draft.catalog.extensions
+    ):
         raise SqlError("42704", f'access method "{node.method}" does not exist')
     check_method(node.method, unique=node.unique)
     method = cast(IndexMethod, node.method or "btree")

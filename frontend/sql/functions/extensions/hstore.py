@@ -6,22 +6,20 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from frontend.builtin.registry import scalar, set_returning
+from frontend.builtin.registry import HSTORE_ASSIGNMENT, scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.functions.comparison_operators import three_way
 from frontend.sql.functions.hashing import hash_text, hash_text_extended
 from frontend.sql.functions.json.json_construction import field_names, json_string
 from frontend.sql.functions.json.json_records import columns_of_row_type, in_domain, record_of
-from frontend.sql.functions.record_columns import checked_field
+from frontend.sql.functions.record_columns import checked_field, field_from_text
 from frontend.types import oids
 from frontend.types.arrays import flatten, map_elements
 from frontend.types.hstore import hstore_of, json_text, members
 from frontend.types.json_types import JsonNumber, canonical_jsonb
 from frontend.types.records import field_types
 from frontend.types.registry import type_by_oid
-from frontend.types.user_types import checked_in_domain
-from storage.catalog.objects import Domain
 from storage.encoding.records import Record
 
 Texts = list[Any]
@@ -105,6 +103,14 @@ def hstore_to_matrix(value: str) -> Texts:
 
 
 # ── modification ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@scalar(HSTORE_ASSIGNMENT)
+def with_member(value: str | None, name: str | None, text: str | None) -> str:
+    """Return the hstore with one key set. NULL counts as an empty hstore."""
+    if name is None:
+        raise SqlError("22004", "hstore subscript in assignment must not be null")
+    return hstore_of([(name, text), *({} if value is None else members(value)).items()])
 
 
 @scalar("hstore.hs_concat(hstore,hstore)")
@@ -193,16 +199,10 @@ def populate_record(
     columns = columns_of_row_type(context, argument_types[0], "populate_record")
     row = []
     for place, (name, oid, typmod) in enumerate(columns):
-        text = given.get(name)
-        if text is not None:
-            entry = type_by_oid(oid)
-            item = entry.input(text, typmod, context)
-            row.append(entry.apply_typmod(item, typmod, False) if typmod >= 0 else item)
-        elif name not in given and base is not None:
+        if name not in given and base is not None:
             row.append(checked_field(base, place, oid))
         else:
-            is_domain = isinstance(context.catalog.user_type(oid), Domain)
-            row.append(checked_in_domain(oid, None, context) if is_domain else None)
+            row.append(field_from_text(context, given.get(name), oid, typmod))
     return in_domain(context, argument_types[0], record_of(columns, row))
 
 

@@ -1,20 +1,26 @@
-"""The ltree extension (PostgreSQL manual, F.23), without ltxtquery."""
+"""The ltree extension (PostgreSQL manual, F.23)."""
 
 from __future__ import annotations
 
 import operator
+from collections.abc import Callable
+from functools import partial
+from os.path import commonprefix
 from typing import Any
 
 from frontend.builtin.extensions import LTREE_COMPARISONS
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
+from frontend.sql.functions.comparison_operators import three_way
+from frontend.types.boolean_queries import is_satisfied
 from frontend.types.character_types import ASCII, CharacterType
-from frontend.types.lquery import levels_of
+from frontend.types.lquery import levels_of, split_word
 from frontend.types.ltree import SEPARATOR, labels_of, parse, path_of, text_of
 
 for _, _name, _ in LTREE_COMPARISONS:
     scalar(f"ltree.{_name}(ltree,ltree)")(getattr(operator, _name.removeprefix("ltree_")))
 
+scalar("ltree.ltree_cmp(ltree,ltree)")(three_way)
 scalar("ltree.text2ltree(text)")(parse)
 scalar("ltree.ltree2text(ltree)")(text_of)
 
@@ -64,7 +70,6 @@ scalar("ltree.ltree_addtext(ltree,text)")(lambda value, text: concatenate(value,
 scalar("ltree.ltree_textadd(text,ltree)")(lambda text, value: concatenate(parse(text), value))
 
 
-@scalar("ltree.ltq_regex(ltree,lquery)")
 def matches(value: str, pattern: str, *, ctype: CharacterType = ASCII) -> bool:
     """Check whether the pattern matches the whole path. This takes one pass over the labels for each of its items."""
     labels = labels_of(value)
@@ -90,16 +95,63 @@ def _label_matches(label: str, word: str, modifiers: str, ctype: CharacterType) 
     return all(any(test(part, wanted) for part in label.split("_")) for wanted in word.split("_") if wanted)
 
 
-@scalar("ltree.lt_q_regex(ltree,_lquery)")
-def matches_any(value: str, patterns: list[Any], *, ctype: CharacterType = ASCII) -> bool:
-    if patterns and isinstance(patterns[0], list):
+def _elements(array: list[Any]) -> list[str]:
+    if array and isinstance(array[0], list):
         raise SqlError("2202E", "array must be one-dimensional")
-    if None in patterns:
+    if None in array:
         raise SqlError("22004", "array must not contain nulls")
-    return any(matches(value, pattern, ctype=ctype) for pattern in patterns)
+    return array
 
 
-scalar("ltree.ltq_rregex(lquery,ltree)")(lambda pattern, value, ctype=ASCII: matches(value, pattern, ctype=ctype))
-scalar("ltree.lt_q_rregex(_lquery,ltree)")(
-    lambda patterns, value, ctype=ASCII: matches_any(value, patterns, ctype=ctype)
+@scalar("ltree.lca(_ltree)")
+def common_ancestor(values: list[Any]) -> str | None:
+    """Return the longest path that is a proper ancestor of all values, or None if there are none or one is empty."""
+    if not _elements(values) or "" in values:
+        return None
+    return path_of(list(commonprefix([labels_of(value)[:-1] for value in values])))
+
+
+@scalar(*[f"ltree.lca({','.join(['ltree'] * count)})" for count in range(2, 9)])
+def lca(*values: str) -> str | None:
+    return common_ancestor(list(values))
+
+
+def matches_any(value: str, patterns: list[Any], *, ctype: CharacterType = ASCII) -> bool:
+    """Check whether one of the patterns matches the path."""
+    return any(matches(value, pattern, ctype=ctype) for pattern in _elements(patterns))
+
+
+def has_words(value: str, query: str, *, ctype: CharacterType = ASCII) -> bool:
+    """Check whether the labels of a path, in any order, satisfy an ltxtquery."""
+    labels = labels_of(value)
+    return is_satisfied(query, lambda word: any(_label_matches(each, *split_word(word), ctype) for each in labels))
+
+
+def _first(test: Callable[..., bool], values: list[Any], other: Any, **options: CharacterType) -> str | None:
+    return next((value for value in _elements(values) if test(value, other, **options)), None)
+
+
+def _any(test: Callable[..., bool], values: list[Any], other: Any, **options: CharacterType) -> bool:
+    return _first(test, values, other, **options) is not None
+
+
+def _commuted(test: Callable[..., bool], other: Any, value: Any, **options: CharacterType) -> bool:
+    return test(value, other, **options)
+
+
+_TESTS: tuple[tuple[Callable[..., bool], str, str, str, str], ...] = (
+    # the test of one path, the other operand's type, and the names: plain, commuted, and of an array's first match
+    (is_ancestor, "ltree", "ltree_isparent", "ltree_r_isparent", "ltree_extract_isparent"),
+    (partial(_commuted, is_ancestor), "ltree", "ltree_risparent", "ltree_r_risparent", "ltree_extract_risparent"),
+    (matches, "lquery", "ltq_regex", "ltq_rregex", "ltq_extract_regex"),
+    (matches_any, "_lquery", "lt_q_regex", "lt_q_rregex", ""),
+    (has_words, "ltxtquery", "ltxtq_exec", "ltxtq_rexec", "ltxtq_extract_exec"),
 )
+for _test, _type, _plain, _reversed, _extracting in _TESTS:
+    if _type != "ltree":
+        scalar(f"ltree.{_plain}(ltree,{_type})")(_test)
+        scalar(f"ltree.{_reversed}({_type},ltree)")(partial(_commuted, _test))
+    scalar(f"ltree._{_plain}(_ltree,{_type})")(partial(_any, _test))
+    scalar(f"ltree._{_reversed}({_type},_ltree)")(partial(_commuted, partial(_any, _test)))
+    if _extracting:
+        scalar(f"ltree._{_extracting}(_ltree,{_type})")(partial(_first, _test))

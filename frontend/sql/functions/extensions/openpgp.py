@@ -14,12 +14,15 @@ import base64
 import hashlib
 import hmac
 import os
+import re
 import zlib
-from typing import NamedTuple
+from collections.abc import Sequence
+from itertools import takewhile
+from typing import Any, NamedTuple
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-from frontend.builtin.registry import scalar
+from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import call_costly
 from storage.encoding.ascii_case import lower_ascii
@@ -243,11 +246,21 @@ def pgp_sym_decrypt_bytea(message: bytes, password: str, options: str = "") -> b
 _BEGIN, _END = "-----BEGIN PGP MESSAGE-----", "-----END PGP MESSAGE-----"
 
 
-@scalar("pgcrypto.armor(bytea)")
-def armor(data: bytes) -> str:
+@scalar("pgcrypto.armor(bytea)", "pgcrypto.armor(bytea,_text,_text)")
+def armor(data: bytes, keys: Sequence[Any] = (), values: Sequence[Any] = ()) -> str:
+    """Return the data in ASCII armor, with a header line for each key and value."""
+    if any(isinstance(each, list) for each in (*keys[:1], *values[:1])) or bool(keys) != bool(values):
+        raise SqlError("2202E", "wrong number of array subscripts")
+    if len(keys) != len(values):
+        raise SqlError("2202E", "mismatched array dimensions")
+    if None in keys or None in values:
+        raise SqlError("22004", "null value not allowed for header key or value")
+    headers = [f"{key}: {value}" for key, value in zip(keys, values, strict=True)]
+    if any(": " in key for key in keys) or any("\n" in each or not each.isascii() for each in headers):
+        raise SqlError("22023", 'a header must be one line of ASCII characters, and its key must not contain ": "')
     text = base64.b64encode(data).decode()
     lines = [text[place : place + 76] for place in range(0, len(text), 76)]
-    return "\n".join([_BEGIN, "", *lines, f"={base64.b64encode(_checksum(data)).decode()}", _END, ""])
+    return "\n".join([_BEGIN, *headers, "", *lines, f"={base64.b64encode(_checksum(data)).decode()}", _END, ""])
 
 
 def _checksum(data: bytes) -> bytes:
@@ -273,3 +286,14 @@ def dearmor(text: str) -> bytes:
     except (StopIteration, ValueError):
         raise SqlError("39000", "Corrupt ascii-armor") from None
     return data
+
+
+@set_returning("pgcrypto.pgp_armor_headers(text)")
+def armor_headers(text: str) -> list[tuple[str, str]]:
+    """Return the key and value of each header line."""
+    begin = re.search(r"(?m)^-----BEGIN[^\n]*\n", text)
+    lines = takewhile(bool, text[begin.end() if begin else 0 :].replace("\r\n", "\n").split("\n"))
+    headers = [line.partition(": ") for line in lines]
+    if begin is None or "\n-----END" not in text or not all(separator for _, separator, _ in headers):
+        raise SqlError("39000", "Corrupt ascii-armor")
+    return [(key, value) for key, _, value in headers]

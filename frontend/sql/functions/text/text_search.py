@@ -346,12 +346,7 @@ def rewrite(query: bytes, target: bytes, substitute: bytes) -> bytes:
     return value_of(matching.rewritten(tree_of(query), tree_of(target), tree_of(substitute)))
 
 
-_QUERY_LENGTH_MAX = 65_536
-
-
 def _rows_of(context: Context, query: str, types: tuple[int, ...], message: str) -> Iterable[Sequence[Any]]:
-    if len(query) > _QUERY_LENGTH_MAX:  # It is parsed and planned without preemption.
-        raise SqlError("54000", f"a query of more than {_QUERY_LENGTH_MAX} characters cannot be used here")
     try:
         return context.routines.query(query, types)
     except SqlError as error:

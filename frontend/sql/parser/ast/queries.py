@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.sql.parser.ast.base import Expression, FromItem, Node, RelationName, Statement, TypeName
-from frontend.sql.parser.ast.expressions import Collate, SortItem, WindowDefinition
+from frontend.sql.parser.ast.expressions import Collate, FunctionCall, SortItem, WindowDefinition
 
 
 class Target(Node):
@@ -123,7 +123,9 @@ class Alias(Node):
 
 
 class TableSample(Node):
-    method: list[str]
+    """TABLESAMPLE. `method` names a handler function, so that stored text refers to it like to any function."""
+
+    method: FunctionCall
     arguments: list[Expression]
     repeatable: Expression | None = None
 

@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from frontend.builtin import procs
+from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.registry import AGGREGATES, SCALARS, SET_RETURNING
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
@@ -25,6 +26,7 @@ from frontend.sql.functions.aggregation import ordered_aggregates
 from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import TypeEntry, is_supported, type_by_oid
+from storage.catalog.type_oids import array_of
 from tests.frontend.sql.functions.comparison import CONTEXT, SessionDouble
 
 functions.load()
@@ -308,7 +310,8 @@ def serving_loop() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def types() -> list[TypeEntry]:
-    return [type_by_oid(oid) for oid in pg_type_rows() if is_supported(oid)]
+    added = [oid for name in ("intarray", "ltree") for _, oid in EXTENSIONS[name].types]
+    return [type_by_oid(oid) for oid in (*filter(is_supported, pg_type_rows()), *added, *map(array_of, added))]
 
 
 def _shown(value: object) -> str:

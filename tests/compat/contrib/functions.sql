@@ -1,0 +1,87 @@
+-- The functions and operators that random calls do not reach.
+SET search_path = functions, public;
+SELECT 1 <-> 5, 7::int2 <-> 2::int2, 1::int8 <-> -9, 1.5::float4 <-> 4::float4, 'NaN'::float8 <-> 1, 4::oid <-> 9::oid;
+SELECT date '2020-01-01' <-> '2021-01-01', time '10:00' <-> '08:30', interval '1 day' <-> '1 mon 2 h', timestamp '2020-03-01' <-> '2020-01-01 10:00';
+SELECT timestamptz 'infinity' <-> '2020-01-01Z', 'word' <-> 'words';
+SELECT 2147483647 <-> -1;
+SELECT -1 <-> 2147483647;
+SELECT 1e308::float8 <-> -1e308::float8;
+SELECT sort('{{4,1},{3,2}}'), uniq('{{1,1},{3,2}}'), # '{1,NULL}'::int[], '{1,2}'::int[] + 3 - 1 | 7, '{1,2}'::int[] # 2;
+SELECT sort('{2,1}', 'DeSc'), sort('{1}', 'x');
+SELECT sort('{1,NULL}');
+SELECT '{1,NULL}'::int[] OPERATOR(public.@>) '{1}';
+-- diverges: without its schema, the operator is the built-in one
+SELECT '{1,NULL}'::int[] @> '{1}';
+SELECT '2147483648'::query_int;
+SELECT lca('a.b.c', 'a.b.d.e'), lca('{}'), '{a.b,c.d}'::ltree[] ?~ '*.d', 'a.b'::ltree ^@> 'a.b.c', 'a.b'::ltree @ 'B@ & !c', '{"a|b",!c}'::ltxtquery[];
+SELECT lca('{a,NULL}');
+SELECT levenshtein(repeat('a', 256), ''), soundex('1'), difference('', ''), dmetaphone('Thompson'), metaphone('Thompson', 9);
+SELECT levenshtein(repeat('a', 256), 'a');
+SELECT armor('a', '{k,l}', '{v,""}'), armor('a', '{}', '{}');
+SELECT * FROM pgp_armor_headers(armor('a', '{k,l}', '{"v: w",""}'));
+SELECT * FROM pgp_armor_headers('a');
+-- hstore's subscripts
+CREATE TABLE h (n int, d hstore);
+INSERT INTO h (n, d['a'], d['b']) VALUES (1, 'x', NULL);
+INSERT INTO h VALUES (2, NULL);
+UPDATE h SET d['a'] = n, d[n] = 'y';
+SELECT d, d['a'], d[2], d[NULL] FROM h ORDER BY n;
+UPDATE h SET d[NULL] = 'x';
+SELECT d['a']['b'] FROM h;
+DO $$DECLARE v hstore; BEGIN v['k'] := 'v'; RAISE NOTICE '% %', v, v['k']; END$$;
+-- moddatetime
+CREATE TABLE m (n int, at timestamp, zoned timestamptz);
+CREATE TRIGGER one BEFORE UPDATE ON m FOR EACH ROW EXECUTE FUNCTION moddatetime(at);
+CREATE TRIGGER two BEFORE UPDATE ON m FOR EACH ROW EXECUTE PROCEDURE public.moddatetime('zoned');
+INSERT INTO m VALUES (1);
+SET timezone = 'Asia/Tokyo';
+UPDATE m SET n = 2 RETURNING at = localtimestamp, zoned = now();
+RESET timezone;
+SELECT pg_get_triggerdef(oid), tgfoid::regproc FROM pg_trigger WHERE tgname = 'one';
+CREATE TRIGGER wrong BEFORE UPDATE ON m FOR EACH ROW EXECUTE FUNCTION moddatetime(n);
+UPDATE m SET n = 3;
+DROP TRIGGER wrong ON m;
+DROP TRIGGER two ON m;
+DROP EXTENSION moddatetime;
+DROP EXTENSION moddatetime CASCADE;
+UPDATE m SET at = NULL RETURNING at;
+CREATE EXTENSION moddatetime;
+-- tablefunc
+CREATE TABLE sales (who text, month int, amount numeric, note text);
+INSERT INTO sales VALUES ('a', 1, 1.5, 'x'), ('a', 2, 2, 'y'), ('a', 3, 3, 'z'), ('b', 2, NULL, NULL), (NULL, 1, 7, 'n'), (NULL, NULL, 8, 'n');
+SELECT * FROM crosstab('SELECT who, month, amount FROM sales ORDER BY 1, 2') AS c (who text, a numeric, b numeric(5,2));
+SELECT * FROM crosstab3('SELECT who, month, note FROM sales ORDER BY 1, 2');
+SELECT * FROM crosstab('SELECT who, note, month, amount FROM sales ORDER BY 1, 3', 'SELECT generate_series(3, 2, -1)') AS c (who text, note varchar, c float8, b text);
+SELECT * FROM crosstab('SELECT 1 WHERE false') AS c (who text, a int);
+SELECT * FROM crosstab('SELECT 1, 2') AS c (who int, a int);
+SELECT * FROM crosstab('SELECT 1, 2, 3', 'VALUES (1), (1)') AS c (who int, a int);
+SELECT * FROM crosstab('SELECT 1, 2, ''x''', 'VALUES (2)') AS c (who int, a int);
+SELECT count(*), abs(avg(x) - 5) < 1 FROM normal_rand(500, 5, 1) x;
+CREATE VIEW pivot AS SELECT * FROM crosstab('SELECT who, month, amount FROM sales ORDER BY 1, 2') AS c (who text, a numeric);
+CREATE ROLE contrib_reader;
+GRANT SELECT ON pivot TO contrib_reader;
+SET ROLE contrib_reader;
+DO $$BEGIN PERFORM FROM pivot; EXCEPTION WHEN insufficient_privilege THEN RAISE NOTICE 'denied'; END$$;
+RESET ROLE;
+GRANT SELECT ON sales TO contrib_reader;
+ALTER TABLE sales ENABLE ROW LEVEL SECURITY;
+CREATE POLICY only_a ON sales USING (who = 'a');
+SET ROLE contrib_reader;
+TABLE pivot;
+SELECT DISTINCT who FROM sales TABLESAMPLE system_rows(6);
+RESET ROLE;
+-- Operators on built-in types
+CREATE VIEW counted AS SELECT # ARRAY[month] AS n FROM sales;
+DO $$BEGIN DROP EXTENSION intarray; RAISE 'dropped'; EXCEPTION WHEN dependent_objects_still_exist THEN END$$;
+DROP VIEW counted;
+-- tsm_system_rows
+SELECT count(*), count(DISTINCT ctid) FROM sales TABLESAMPLE system_rows(4);
+SELECT count(*) FROM sales s TABLESAMPLE public.system_rows(100) WHERE s.month = 2;
+SELECT count(*) FROM sales TABLESAMPLE system_rows(0);
+SELECT FROM sales TABLESAMPLE system_rows(-1);
+SELECT FROM sales TABLESAMPLE system_rows(1) REPEATABLE (1);
+CREATE VIEW some_sales AS SELECT who FROM sales TABLESAMPLE system_rows(1);
+DROP EXTENSION tsm_system_rows;
+DROP VIEW pivot, some_sales;
+DROP TABLE h, m, sales;
+DROP ROLE contrib_reader;
