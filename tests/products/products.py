@@ -65,6 +65,9 @@ PRODUCTS = (
     Product("llamaindex", "llamaindex_vectors.py", ("llama-index-vector-stores-postgres",)),
     Product("wagtail", "wagtail_search.py", ("wagtail", "psycopg[binary]")),
     Product("miniflux", "miniflux_feeds.py", ("miniflux",), on_path="miniflux"),
+    Product("gitea", "gitea_issues.py", ("requests",), on_path="gitea"),
+    # Liquibase's own npm package contains its jars. The program also needs Java.
+    Product("liquibase", "liquibase_changes.mjs", ("liquibase@4.28.1", "pg")),
     Product("synapse", "synapse_rooms.py", ("matrix-synapse", "psycopg2-binary")),
     Product("mlflow", "mlflow_tracking.py", ("mlflow", "psycopg2-binary")),
     Product("pgboss", "pgboss_jobs.mjs", ("pg-boss",)),

@@ -20,6 +20,8 @@ from tests.server import Server
 def test_product(product: Product) -> None:
     if not product.is_python and shutil.which("npm") is None:
         pytest.skip("needs Node.js with npm")
+    if product.name == "liquibase" and shutil.which("java") is None:
+        pytest.skip("needs Java")
     if product.on_path and shutil.which(product.on_path) is None:
         pytest.skip(f"needs {product.on_path}")
     with Server(locale="") as boreal:

@@ -126,7 +126,6 @@ SELECT 1 +;
 SELECT * FROM emp WHERE;
 SELECT "unterminated FROM emp;
 ";
--- diverges: TABLESAMPLE is not supported
 SELECT * FROM emp TABLESAMPLE SYSTEM (100) ORDER BY id;
 EXPLAIN SELECT
  nope FROM emp;

@@ -386,9 +386,9 @@ def key_part(
         operator_class = vector_indexes.checked_class(catalog, element, method, type_oid, typmod)
     else:
         operator_class, options = _operator_class(catalog, element, type_oid, method)
-    if not keys.is_indexable(type_oid) and (needs_keys or form_of(type_oid) not in _SEARCH_TYPES):
-        use = "a constraint or partition key" if needs_keys else "a B-tree index" if method == "btree" else "an index"
-        raise unsupported(f"{use} on values of type {Types(catalog).name(type_oid)}")
+        if not keys.is_indexable(type_oid) and (needs_keys or form_of(type_oid) not in _SEARCH_TYPES):
+            use = "a constraint or partition key" if needs_keys else f"a {method.replace('btree', 'B-tree')} index"
+            raise unsupported(f"{use} on values of type {Types(catalog).name(type_oid)}")
     if (added := extension_class(catalog, operator_class, type_oid, method)) is not None:
         environment.draft.rely_on(catalog.extensions[added.extension].oid)
     return KeyPart(
