@@ -74,7 +74,7 @@ class AvailableExtension(NamedTuple):
     """An extension that can be installed.
 
     `release` is the default_version of its control file. `schema` is the schema that it must be installed in, or None
-    for any. `missing` is a regular expression for the names of the functions and types that PostgreSQL's extension also
+    for any. `missing` is a regular expression for the names of the functions, types and views that PostgreSQL's extension also
     has. Most of them serve only its index methods. Only a superuser may install an extension that is not trusted.
     """
 
@@ -129,9 +129,6 @@ _STATEMENTS = (
     ),
     ExtensionFunction(15951, "pg_stat_statements_reset()", "void", "v"),
     ExtensionFunction(15952, "pg_stat_statements_reset(oid,oid,int8)", "void", "v", ("userid", "dbid", "queryid")),
-    ExtensionFunction(
-        13300, "pg_stat_statements_info()", "record", "v", columns=(("dealloc", "int8"), ("stats_reset", "timestamptz"))
-    ),
 )
 
 _PGCRYPTO = (
@@ -594,10 +591,8 @@ EXTENSIONS = {
         AvailableExtension(
             "pg_stat_statements", "1.10", "track planning and execution statistics of all SQL statements executed",
             _STATEMENTS,
-            views=(
-                ("pg_stat_statements", "SELECT * FROM pg_stat_statements(true)"),
-                ("pg_stat_statements_info", "SELECT * FROM pg_stat_statements_info()"),
-            ),
+            views=(("pg_stat_statements", "SELECT * FROM pg_stat_statements(true)"),),
+            missing="pg_stat_statements_info",
             is_trusted=False,  # The owner of the views could redefine them for all readers.
         ),
         AvailableExtension("pgcrypto", "1.3", "cryptographic functions", _PGCRYPTO),

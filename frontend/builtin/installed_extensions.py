@@ -27,7 +27,7 @@ def extension_operators(catalog: Catalog, name: str, schema: str | None) -> Iter
 
 
 def refuse_missing(catalog: Catalog, kind: str, name: str, position: int = 0) -> None:
-    """Raise 0A000 if a function or type that was not found is one that an installed extension has in PostgreSQL."""
+    """Raise 0A000 if a name that was not found is that of an object which an installed extension has in PostgreSQL."""
     for extension in catalog.extensions:
         fact = EXTENSIONS[extension]
         if name and re.fullmatch(fact.missing, name):

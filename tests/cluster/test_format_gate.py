@@ -66,6 +66,26 @@ def test_new_records_wait_for_the_last_member() -> None:
         assert [attempt(sql) for sql in NEW[1:]] == [""] * len(NEW[1:])
 
 
+@pytest.mark.long
+def test_newer_extensions_wait_for_format_6() -> None:
+    with region(is_split=True) as (first, _, last):
+        last.stop()
+        last.module, last.environment["TEST_RECORD_FORMAT"] = "tests.older_member", "5"
+        last.start()
+        with last.connect() as connection:
+            connection.execute("CREATE TABLE t (a int)")
+        older = "n3 runs an earlier release."
+        while refusal(first, "BEGIN; CREATE EXTENSION bloom; ROLLBACK") != older:
+            time.sleep(0.1)
+        assert not refusal(first, "CREATE EXTENSION btree_gist; CREATE INDEX ON t USING gist (a gist_int4_ops)")
+        for sql in (
+            "CREATE EXTENSION ltree",
+            "CREATE VIEW v AS SELECT int4_dist(1, 2)",
+            "CREATE EXTENSION citext; CREATE TABLE u (c citext); CREATE INDEX ON u (c citext_pattern_ops)",
+        ):
+            assert refusal(first, sql) == older
+
+
 @soak
 def test_new_records_wait_for_storage_nodes_and_gateways() -> None:
     with ScaleOut(gateways=2) as cluster:

@@ -28,7 +28,7 @@ REFUSED: dict[str, list[str]] = {
     "`INSERT` into a view that selects `ctid`": [
         "CREATE VIEW page_v AS SELECT a, ctid AS place FROM page_t; INSERT INTO page_v (a) VALUES (1)",
     ],
-    "`TABLESAMPLE`": ["SELECT * FROM page_t TABLESAMPLE SYSTEM (10)"],
+    "Volatile arguments of `TABLESAMPLE SYSTEM` and `BERNOULLI`": ["SELECT FROM page_t TABLESAMPLE SYSTEM (random())"],
     "Types in `pg_temp`, and permanent objects that depend on temporary ones": [
         "CREATE TEMP TABLE page_own (a int); CREATE TYPE pg_temp.page_type AS ENUM ('a')",
         "CREATE TEMP SEQUENCE page_own; CREATE TABLE page_x (a int DEFAULT nextval('page_own'))",
@@ -84,7 +84,7 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Foreign tables": ["CREATE FOREIGN TABLE x (a int) SERVER s"],
     "Tablespaces": ["CREATE TABLESPACE x LOCATION '/tmp'"],
-    "Parameters of operator classes, such as `siglen`": [
+    "Parameters of built-in operator classes": [
         "CREATE INDEX ON page_t USING brin (a int4_bloom_ops (false_positive_rate = 0.1))"
     ],
     "`ALTER SYSTEM`": ["ALTER SYSTEM SET work_mem = '1MB'"],
@@ -114,8 +114,9 @@ REFUSED: dict[str, list[str]] = {
     "Changes to the built-in text search configurations and dictionaries": [
         "ALTER TEXT SEARCH CONFIGURATION english DROP MAPPING FOR email"
     ],
-    "B-tree and hash indexes on `tsvector`, `tsquery` and `vector`": [
-        "CREATE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))"
+    "Unique indexes and partition keys on `tsvector` and `tsquery`, and B-tree indexes on `vector`": [
+        "CREATE UNIQUE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))",
+        "CREATE TABLE x (a tsquery) PARTITION BY LIST (a)",
     ],
     "`pg_identify_object()` and the other functions for object addresses, except `pg_describe_object()`": [
         "SELECT pg_identify_object('pg_class'::regclass, 'page_t'::regclass, 0)",

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from frontend.access.privileges import history_denied
+from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
@@ -108,6 +109,8 @@ def find_relation(
             relation = binding.catalog.relation(record.oid, node.name)
             if relation is not None:
                 return relation, schema
+    if node.name.startswith("pg_"):
+        refuse_missing(binding.catalog, "view", node.name, node.position)
     shown = f"{node.schema}.{node.name}" if node.schema else node.name
     hint = None
     if binding.context.reads_history:

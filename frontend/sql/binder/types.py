@@ -293,7 +293,7 @@ class Types:
             return format_type(oid, typmod)
         item = self._catalog.user_type(oid) or self._catalog.relation_of_type(oid)
         if item is None:
-            return "???"
+            return "ltxtquery" if oid == type_oids.LTXTQUERY_OID else "???"
         own = item.type if isinstance(item, Table | View) else item.oid
         name = quote_identifier(item.name)
         if self.lookup([item.name], search_path) != own:

@@ -15,7 +15,7 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps, executes
+from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps, as_generator, executes
 from frontend.sql.ddl.grants import privileges
 from frontend.sql.ddl.kinds import RecordKind, implements
 from frontend.sql.ddl.tables import views
@@ -59,27 +59,23 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
         release=fact.release,
         database=catalog.database_oid,
     )
-    yield from _install(environment, extension)
+    environment.draft.put(extension := _with_all_types(environment, extension))
+    if fact.views:
+        relations = yield from _create_views(environment, schema.name, fact.views)
+        environment.draft.put(msgspec.structs.replace(extension, relations=relations))
     return "CREATE EXTENSION"
 
 
-def _install(environment: DdlEnvironment, extension: Extension) -> Generator[Batch, None, bool]:
-    """Store an extension with the types and views that it does not have yet. Return whether there were any."""
-    catalog, fact = environment.draft.catalog, EXTENSIONS[extension.name]
-    is_new = extension.name not in catalog.extensions
+def _with_all_types(environment: DdlEnvironment, extension: Extension) -> Extension:
+    """Return an extension's record with the types that it does not have yet. Raise 42710 if a name is taken."""
     types = [
         ExtensionType(oid=oid, name=name, owner=extension.owner, schema=extension.schema, extension=extension.name)
-        for name, oid in fact.types
-        if oid not in catalog.objects
+        for name, oid in EXTENSIONS[extension.name].types
+        if oid not in environment.draft.catalog.objects
     ]
     for each in types:
         user_types.require_free_name(environment, extension.schema, each.name)
-    if is_new or types:
-        environment.draft.put(extension := msgspec.structs.replace(extension, types=(*extension.types, *types)))
-    if missing := fact.views[len(extension.relations) :]:
-        relations = yield from _create_views(environment, catalog.objects[extension.schema].name, missing)
-        environment.draft.put(msgspec.structs.replace(extension, relations=extension.relations + relations))
-    return bool(types or missing)
+    return msgspec.structs.replace(extension, types=(*extension.types, *types))
 
 
 def _create_views(
@@ -122,13 +118,16 @@ def require_extension(environment: DdlEnvironment, name: str) -> Extension:
 
 
 @executes(ast.AlterExtension)
-def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> Steps:
-    """Execute ALTER EXTENSION … SET SCHEMA, or UPDATE, which adds what an earlier release of Boreal did not install."""
+@as_generator
+def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> str:
+    """Execute ALTER EXTENSION … SET SCHEMA, or UPDATE, which adds the types that an earlier release lacked."""
     extension = require_extension(environment, node.name)
     names.require_owner(environment, extension)
     if node.schema is None:
         _check_release(node.name, node.release)
-        if not (yield from _install(environment, extension)):
+        if (complete := _with_all_types(environment, extension)) != extension:
+            environment.draft.put(complete)
+        else:
             message = f'version "{extension.release}" of extension "{node.name}" is already installed'
             environment.context.notice("00000", message)
         return "ALTER EXTENSION"
