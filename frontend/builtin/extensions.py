@@ -74,8 +74,8 @@ class AvailableExtension(NamedTuple):
     """An extension that can be installed.
 
     `release` is the default_version of its control file. `schema` is the schema that it must be installed in, or None
-    for any. `missing` is a regular expression for the names of the functions, types and views that PostgreSQL's extension also
-    has. Most of them serve only its index methods. Only a superuser may install an extension that is not trusted.
+    for any. `missing` is a regular expression for the names of the functions, types and views that PostgreSQL's
+    extension also has. Most of them serve only its index methods. Only a superuser may install an untrusted extension.
     """
 
     name: str
@@ -538,6 +538,10 @@ _TABLEFUNC = (
         )
         for count in (2, 3, 4)
     ],
+    *[
+        ExtensionFunction(13657 + place, f"connectby(text,text,text,text,{rest})", "record", "s", returns_set=True)
+        for place, rest in enumerate(("int4", "int4,text", "text,int4", "text,int4,text"))
+    ],
 )  # fmt: skip
 
 
@@ -569,7 +573,7 @@ EXTENSIONS = {
         ),
         AvailableExtension(
             "tablefunc", "1.0", "functions that manipulate whole tables, including crosstab", _TABLEFUNC,
-            missing="connectby|tablefunc_crosstab_[234]",
+            missing="tablefunc_crosstab_[234]",
         ),
         AvailableExtension(
             "tsm_system_rows", "1.0", "TABLESAMPLE method which accepts number of rows as a limit",

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from frontend.builtin.extensions import EXTENSIONS, QUALIFIED_OPERATORS
+from frontend.builtin.extensions import QUALIFIED_OPERATORS
 from frontend.builtin.procs import Proc, extension_procs
-from frontend.errors import unsupported
 
 if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
@@ -24,15 +22,6 @@ def extension_operators(catalog: Catalog, name: str, schema: str | None) -> Iter
         key = f"{extension.name}.{name}"
         if key not in QUALIFIED_OPERATORS if schema is None else schema_of(catalog, extension.name) == schema:
             yield key
-
-
-def refuse_missing(catalog: Catalog, kind: str, name: str, position: int = 0) -> None:
-    """Raise 0A000 if a name that was not found is that of an object which an installed extension has in PostgreSQL."""
-    for extension in catalog.extensions:
-        fact = EXTENSIONS[extension]
-        if name and re.fullmatch(fact.missing, name):
-            hint = f"ALTER EXTENSION {extension} UPDATE adds it." if name in dict(fact.types) else None
-            raise unsupported(f"the {kind} {name} of extension {extension}", hint=hint, position=position)
 
 
 def installed_functions(catalog: Catalog) -> Iterator[tuple[Extension, Proc]]:

@@ -203,7 +203,7 @@ CHECK_DOMAINS = frozenset({
 })  # fmt: skip
 """The built-in functions that call the input function of a type that their caller chooses."""
 
-_CALLS_INDIRECTLY = re.compile("pg_input_|populate_record|_to_record|#=|ts_stat|ts_rewrite|crosstab")
+_CALLS_INDIRECTLY = re.compile("pg_input_|populate_record|_to_record|#=|ts_stat|ts_rewrite|crosstab|connectby")
 """Matches the built-in functions and operators that can check any domain, or run a query."""
 
 

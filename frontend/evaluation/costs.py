@@ -44,7 +44,7 @@ _NEGLIGIBLE = """
     ascii bit_length byteacat get_byte left length(bytea) octet_length repeat right starts_with substr textcat
     substring(text,int4) substring(text,int4,int4) substring(bytea,int4) substring(bytea,int4,int4)
     json_typeof jsonb_typeof ts_stat ts_rewrite(tsquery,text)
-    tablefunc.crosstab tablefunc.crosstab2 tablefunc.crosstab3 tablefunc.crosstab4
+    tablefunc.connectby tablefunc.crosstab tablefunc.crosstab2 tablefunc.crosstab3 tablefunc.crosstab4
 """
 """At most copies its arguments, not their elements, and checks the size of a result that can be larger than they."""
 

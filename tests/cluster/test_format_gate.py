@@ -78,12 +78,12 @@ def test_newer_extensions_wait_for_format_6() -> None:
         while refusal(first, "BEGIN; CREATE EXTENSION bloom; ROLLBACK") != older:
             time.sleep(0.1)
         assert not refusal(first, "CREATE EXTENSION btree_gist; CREATE INDEX ON t USING gist (a gist_int4_ops)")
+        assert not refusal(first, "CREATE VIEW v AS SELECT int4_dist(1, 2); TABLE v")
         for sql in (
             "CREATE EXTENSION ltree",
-            "CREATE VIEW v AS SELECT int4_dist(1, 2)",
             "CREATE EXTENSION citext; CREATE TABLE u (c citext); CREATE INDEX ON u (c citext_pattern_ops)",
         ):
-            assert refusal(first, sql) == older
+            assert refusal(first, sql) == older, sql
 
 
 @soak

@@ -251,6 +251,16 @@ def test_a_dump_is_the_same_and_can_be_restored(servers: tuple[Server, Oracle]) 
         assert run("psql", target, *options, script=restore).split("\n")[-3:-1] == ["t|a | b*", "3|t|t"]
 
 
+@needs_icu
+@pytest.mark.long
+def test_pgp_options_in_both_directions(servers: tuple[Server, Oracle]) -> None:
+    with servers[0].connect() as own, psycopg.connect(servers[1].dsn, autocommit=True) as oracle:
+        for writer, reader in ((own, oracle), (oracle, own)):
+            for options in ("s2k-mode=0", "s2k-mode=1, cipher-algo=aes256", "compress-algo=1, compress-level=9"):
+                message = writer.execute("SELECT pgp_sym_encrypt('secret', 'key', %s)", (options,)).fetchone()
+                assert reader.execute("SELECT pgp_sym_decrypt(%s, 'key')", message).fetchone() == ("secret",)
+
+
 if __name__ == "__main__":
     with psycopg.connect(sys.argv[1], autocommit=True) as postgresql:
         _install_all(postgresql)

@@ -223,8 +223,8 @@ def assign_part(
     if form_of(column.type) == HSTORE:
         parts = [whole, bind_hstore_index(query, indexes), assign(binding, value, column.name, oids.TEXT, -1)]
         pair = call_by_name(binding, "hstore.hstore", (oids.TEXT, oids.TEXT), parts[1:])
-        changed = replace(pair, signature=HSTORE_ASSIGNMENT, arguments=tuple(parts))
-        return assign(binding, changed, column.name, column.type, column.typmod)
+        member = replace(pair, signature=HSTORE_ASSIGNMENT, arguments=tuple(parts))
+        return assign(binding, member, column.name, column.type, column.typmod)
     element = types.element(column.type)
     if not element:
         raise SqlError(

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
+
 from frontend.access.privileges import history_denied
-from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
@@ -19,6 +20,7 @@ from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.definitions import parse_query
 from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.locking import with_locking
+from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.scopes import (
     JoinSource,
@@ -139,12 +141,13 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     node = item.relation
     binding = query.binding
     position = node.position or item.position
-    if item.sample is not None and (
-        (node.schema is None and find_common_table(query, node.name))
-        or not isinstance(find_relation(binding, node)[0], Table)
-    ):
-        message = "TABLESAMPLE clause can only be applied to tables and materialized views"
-        raise SqlError("0A000", message, position=position)
+    if item.sample is not None:
+        source, names = _bind_table_item(query, msgspec.structs.replace(item, sample=None))
+        if not isinstance(source, TableSource):
+            message = "TABLESAMPLE clause can only be applied to tables and materialized views"
+            raise SqlError("0A000", message, position=position)
+        source.sample = bind_sample(query, source, item.sample)
+        return source, names
     if node.schema is None:
         found = find_common_table(query, node.name)
         if found is not None:
@@ -162,8 +165,6 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if isinstance(relation, Table):
         scanned, items = table_item(query, relation, alias, shown_schema, item.alias, "r")
         scanned.is_only = item.only
-        if item.sample is not None:
-            scanned.sample = bind_sample(query, scanned, item.sample)
         binding.use_item(position, items[0])
         return scanned, items
     if isinstance(relation, View):

@@ -15,11 +15,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from frontend.builtin.installed_extensions import extension_operators, refuse_missing
+from frontend.builtin.installed_extensions import extension_operators
 from frontend.builtin.lookup import functions_named, is_routine, written_name
 from frontend.builtin.procs import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import can_coerce
+from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.statement import StatementBinding
 from frontend.types import oids

@@ -170,8 +170,10 @@ class TableSource(Source):
         if not self._secured:
             self._secured = True
             self._security = barrier(self)
-        attributes = tuple(sorted(self._columns)) if self._scanned is None else self._scanned
-        if self._security is not None and self._scanned is not None:
+        attributes = self._scanned
+        if attributes is None:
+            attributes = tuple(sorted(self._columns))
+        elif self._security is not None:
             asked = free_columns(self._security)
             named = [attribute for attribute, column in self._columns.items() if column.id in asked]
             attributes = tuple(sorted({*attributes, *named}))
@@ -181,13 +183,16 @@ class TableSource(Source):
             alias=self.alias,
             attributes=attributes,
         )
-        is_partitioned = self.table.partition_key is not None and not self.is_only
-        scan: logical.Plan = partitioned_scan(self.query.binding, own) if is_partitioned else own
+        scan: logical.Plan = own
+        if self.table.partition_key is not None and not self.is_only:
+            scan = partitioned_scan(self.query.binding, own)
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
         if self._security is not None:
             scan = logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
-        return scan if self.sample is None else self.sample(scan)
+        if self.sample is not None:
+            return self.sample(scan)
+        return scan
 
 
 def _view_as_scan(plan: logical.Plan, columns: tuple[logical.Column, ...], attributes: tuple[int, ...]) -> logical.Plan:

@@ -140,7 +140,7 @@ class ResolvedShorthand:
 
 
 _RUN_QUERIES = frozenset(
-    {"ts_stat1", "ts_stat2", "tsquery_rewrite_query", "crosstab", "crosstab2", "crosstab3", "crosstab4"}
+    {"ts_stat1", "ts_stat2", "tsquery_rewrite_query", "connectby", "crosstab", "crosstab2", "crosstab3", "crosstab4"}
 )
 """The built-in functions that run a query, by `Proc.source`."""
 

@@ -10,11 +10,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from frontend.builtin import catalog_rows
-from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
+from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids

@@ -58,7 +58,7 @@ def uses_format(catalog: Catalog, record_format: int) -> bool:
 
 def _needs_format_6(item: CatalogObject) -> bool:
     used = {oid for each in definitions_of(item) for oid in used_oids(references_of(each.stored))}
-    if any(oid in FORMAT_6_FUNCTIONS for oid in used):
+    if any(oid in FORMAT_6_FUNCTIONS for oid in used):  # Until then, the definition is stored without its references.
         return True
     if isinstance(item, Index):
         return any(part.operator_class in _FORMAT_6_CLASSES or part.class_options for part in item.key)

@@ -10,12 +10,12 @@ import re
 from functools import cache
 
 from frontend.builtin import catalog_rows
-from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import functions_named, searched_schemas, written_name
 from frontend.builtin.procs import Proc, operator_by_oid, operator_named, operators_by_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.types import Types
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import relation_text, type_text

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from frontend.access.privileges import not_owner
-from frontend.builtin.installed_extensions import refuse_missing
 from frontend.builtin.lookup import functions_named, written_name
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.system_catalog import registry

@@ -7,8 +7,7 @@ from typing import Any
 
 from frontend.builtin.registry import SCALARS, scalar
 from frontend.sql.functions.dates import datetime_arithmetic as dates
-from frontend.types.datetime import is_infinite_timestamp
-from frontend.types.interval import Interval
+from frontend.types.datetime import Interval, is_infinite_timestamp
 
 
 def _numeric_distance(name: str, left: Any, right: Any) -> Any:

@@ -34,11 +34,14 @@ _DIGESTS = {1: "md5", 2: "sha1", 8: "sha256", 9: "sha384", 10: "sha512"}
 _KEY_PACKET_BYTES = {0: 4, 1: 12, 3: 13}  # By string-to-key type: simple, salted, iterated.
 _BLOCK_BYTES = 16
 _COUNT = 0x60  # Encoded iteration count: 65,536 bytes are hashed.
+_UNPROTECTED = 9  # the tag of encrypted data without a modification detection code
 
 
 class _Options(NamedTuple):
     cipher: int = 7
     compression: int = 0
+    level: int = 6
+    key_mode: int = 3
 
 
 def _options(text: str) -> _Options:
@@ -51,6 +54,10 @@ def _options(text: str) -> _Options:
             chosen = chosen._replace(cipher=_CIPHERS[value])
         elif name == "compress-algo" and value in ("0", "1", "2"):
             chosen = chosen._replace(compression=int(value))
+        elif name == "compress-level" and re.fullmatch("[0-9]", value):
+            chosen = chosen._replace(level=int(value))
+        elif name == "s2k-mode" and value in ("0", "1", "3"):
+            chosen = chosen._replace(key_mode=int(value))
         else:
             raise unsupported(f'the option "{item.strip()}" of pgp_sym_encrypt and pgp_sym_decrypt')
     return chosen
@@ -63,7 +70,7 @@ def _corrupt() -> SqlError:
 def _key_of(password: str, digest: str, salt: bytes, count: int, size: int) -> bytes:
     """Derive a key of `size` bytes (string-to-key) by hashing salt and password, repeated to `count` bytes."""
     salted = salt + password.encode()
-    repeated = (salted * (count // len(salted) + 1))[: max(count, len(salted))]
+    repeated = (salted * (count // max(len(salted), 1) + 1))[: max(count, len(salted))]
     key = b""
     while len(key) < size:
         zeros = bytes(len(key) // hashlib.new(digest, usedforsecurity=False).digest_size)
@@ -112,17 +119,18 @@ def _packet(tag: int, body: bytes) -> bytes:
 
 
 def _encrypt(data: bytes, kind: bytes, password: str, options: str) -> bytes:
-    cipher, compression = _options(options)
-    salt = os.urandom(8)
-    key = _key_of(password, "sha1", salt, _count(_COUNT), _KEY_BYTES[cipher])
+    cipher, compression, level, key_mode = _options(options)
+    salt = os.urandom(8 if key_mode else 0)
+    key = _key_of(password, "sha1", salt, _count(_COUNT) if key_mode == 3 else 0, _KEY_BYTES[cipher])
+    head = bytes([4, cipher, key_mode, 2, *salt, _COUNT])[: _KEY_PACKET_BYTES[key_mode]]
     plain = _packet(_LITERAL, kind + bytes(5) + data)
     if compression:
-        packed = zlib.compress(plain, wbits=-15 if compression == 1 else 15)
+        packed = zlib.compress(plain, level, wbits=-15 if compression == 1 else 15)
         plain = _packet(_COMPRESSED, bytes([compression]) + packed)
     start = os.urandom(_BLOCK_BYTES)
     text = start + start[-2:] + plain + bytes([0xC0 | _CHECK, 20])
     body = b"\x01" + _enciphered(key, text + hashlib.sha1(text, usedforsecurity=False).digest())
-    return _packet(_KEY, bytes([4, cipher, 3, 2]) + salt + bytes([_COUNT])) + _packet(_PROTECTED, body)
+    return _packet(_KEY, head) + _packet(_PROTECTED, body)
 
 
 def _count(octet: int) -> int:
@@ -183,6 +191,8 @@ def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]
     _options(options)
     packets = dict(_packets(message))
     head, body = packets.get(_KEY, b""), packets.get(_PROTECTED, b"")
+    if len(head) >= 4 and _UNPROTECTED in packets:
+        raise unsupported("an OpenPGP message without integrity protection")
     if len(head) < 4 or not body:
         raise _corrupt()
     if head[1] not in _KEY_BYTES or head[3] not in _DIGESTS or head[2] not in _KEY_PACKET_BYTES or len(head) > 13:
@@ -277,7 +287,7 @@ def _checksum(data: bytes) -> bytes:
 def dearmor(text: str) -> bytes:
     lines = [line.strip() for line in text.splitlines()]
     try:
-        begin = next(place for place, line in enumerate(lines) if line.startswith("-----BEGIN PGP "))
+        begin = next(place for place, line in enumerate(text.splitlines()) if line.startswith("-----BEGIN PGP "))
         start = lines.index("", begin) + 1
         end = next(place for place, line in enumerate(lines) if place >= start and line.startswith("="))
         data = base64.b64decode("".join(lines[start:end]), validate=True)

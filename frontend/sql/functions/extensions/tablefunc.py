@@ -1,16 +1,18 @@
-"""The tablefunc extension (PostgreSQL manual, F.43): pivot tables and normally distributed numbers."""
+"""The tablefunc extension (PostgreSQL manual, F.43): pivot tables, tree traversal and normally distributed numbers."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import chain, groupby, islice, zip_longest
+from itertools import chain, count, groupby, islice, zip_longest
 from operator import itemgetter
-from typing import Any
+from typing import Any, cast
 
+from frontend.builtin.keywords import quote_literal
 from frontend.builtin.registry import set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import check_value_size
 from frontend.sql.functions.record_columns import field_from_text
 from frontend.types import oids
 from frontend.types.records import field_types
@@ -24,7 +26,7 @@ def _query(context: Context, query: str) -> tuple[tuple[int, ...], Iterator[Text
     """Run a query. Return the types of its columns, which are () if it has no rows, and its rows in text form."""
     rows = iter(context.routines.query(query, ()))
     first = next(rows, None)
-    types = () if first is None else field_types(first)
+    types = () if first is None else field_types(cast(tuple[Any, ...], first))
     outputs = [type_by_oid(oid).output for oid in types]
     return types, (
         [None if value is None else output(value, context) for output, value in zip(outputs, row, strict=True)]
@@ -87,8 +89,8 @@ def crosstab_by_category(context: Context, query: str, categories: str, *, colum
     if not places:
         raise no_categories
     _require_three_columns(len(types) >= 3)
-    if (count := len(types) - 2 + len(places)) != len(columns):
-        detail = f"Query-specified return tuple has {len(columns)} columns but crosstab returns {count}."
+    if (width := len(types) - 2 + len(places)) != len(columns):
+        detail = f"Query-specified return tuple has {len(columns)} columns but crosstab returns {width}."
         raise SqlError("42601", "invalid return type", detail=detail)
     for _, run in groupby(rows, itemgetter(0)):
         leading: Texts = []
@@ -100,8 +102,47 @@ def crosstab_by_category(context: Context, query: str, categories: str, *, colum
         yield _row(context, leading + values, columns)
 
 
+@set_returning(
+    "tablefunc.connectby(text,text,text,text,int4)", "tablefunc.connectby(text,text,text,text,int4,text)",
+    "tablefunc.connectby(text,text,text,text,text,int4)", "tablefunc.connectby(text,text,text,text,text,int4,text)",
+    context=True, columns=True,
+)  # fmt: skip
+def connectby(context: Context, table: str, key: str, parent: str, *rest: Any, columns: Columns) -> Iterator[Any]:
+    """Yield (key, parent, level[, branch][, serial number]) for a row and its descendants, depth first.
+
+    As in PostgreSQL, the names are SQL text. `rest` is ([siblings' order,] first key, depth or 0[, delimiter]).
+    """
+    order = f" ORDER BY {rest[0]}" if isinstance(rest[1], str) else ""
+    start, depth_max, *delimiter = rest[bool(order) :]
+    given, wanted = (
+        [each[1] for each in columns],
+        [oids.INT4, *[oids.TEXT] * len(delimiter), *[oids.INT4] * bool(order)],
+    )
+    mismatch = SqlError(
+        "42804", "invalid return type", detail="The columns are key, parent, level, branch and position."
+    )
+    if given != [given[0], given[0], *wanted]:
+        raise mismatch
+    pending: list[tuple[Any, Any, tuple[str, ...]]] = [(start, None, ())]
+    for serial in count(1):
+        own, above, path = pending.pop()
+        if own in path:
+            raise SqlError("42P19", "infinite recursion detected")
+        check_value_size(sum(map(len, path)) + len(path) * sum(map(len, delimiter)))
+        branch = [each.join((*path, own or "")) for each in delimiter]
+        yield _row(context, [own, above, str(len(path)), *branch, *[str(serial)] * bool(order)], columns)
+        if own is not None and not 0 < depth_max <= len(path):
+            condition = f"{parent} = {quote_literal(own)} AND {key} IS NOT NULL AND {key} <> {parent}"
+            types, rows = _query(context, f"SELECT {key}, {parent} FROM {table} WHERE {condition}{order}")
+            if types and list(types) != given[:2]:
+                raise mismatch
+            pending += [(child, named, (*path, own)) for child, named in rows][::-1]
+        if not pending:
+            return
+
+
 @set_returning("tablefunc.normal_rand(int4,float8,float8)", context=True)
-def normal_rand(context: Context, count: int, mean: float, deviation: float) -> Iterator[float]:
-    if count < 0:
+def normal_rand(context: Context, rows: int, mean: float, deviation: float) -> Iterator[float]:
+    if rows < 0:
         raise SqlError("22023", "number of rows cannot be negative")
-    return (context.random.gauss(mean, deviation) for _ in range(count))
+    return (context.random.gauss(mean, deviation) for _ in range(rows))
