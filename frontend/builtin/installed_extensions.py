@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from frontend.builtin.extensions import QUALIFIED_OPERATORS
 from frontend.builtin.procs import Proc, extension_procs
 
 if TYPE_CHECKING:
@@ -18,8 +19,9 @@ def extension_operators(catalog: Catalog, name: str, schema: str | None) -> Iter
     If `schema` is None, all installed extensions match, regardless of the search path.
     """
     for extension in catalog.extensions.values():
-        if schema is None or schema_of(catalog, extension.name) == schema:
-            yield f"{extension.name}.{name}"
+        key = f"{extension.name}.{name}"
+        if key not in QUALIFIED_OPERATORS if schema is None else schema_of(catalog, extension.name) == schema:
+            yield key
 
 
 def installed_functions(catalog: Catalog) -> Iterator[tuple[Extension, Proc]]:

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
+
 from frontend.access.privileges import history_denied
 from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
@@ -18,6 +20,7 @@ from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.definitions import parse_query
 from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.locking import with_locking
+from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.scopes import (
     JoinSource,
@@ -32,6 +35,7 @@ from frontend.sql.binder.scopes import (
     set_lateral,
 )
 from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBinding, reference
+from frontend.sql.binder.table_samples import bind_sample
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
@@ -107,6 +111,8 @@ def find_relation(
             relation = binding.catalog.relation(record.oid, node.name)
             if relation is not None:
                 return relation, schema
+    if node.name.startswith("pg_"):
+        refuse_missing(binding.catalog, "view", node.name, node.position)
     shown = f"{node.schema}.{node.name}" if node.schema else node.name
     hint = None
     if binding.context.reads_history:
@@ -136,7 +142,12 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     binding = query.binding
     position = node.position or item.position
     if item.sample is not None:
-        raise unsupported("TABLESAMPLE", position=item.sample.position)
+        source, names = _bind_table_item(query, msgspec.structs.replace(item, sample=None))
+        if not isinstance(source, TableSource):
+            message = "TABLESAMPLE clause can only be applied to tables and materialized views"
+            raise SqlError("0A000", message, position=position)
+        source.sample = bind_sample(query, source, item.sample)
+        return source, names
     if node.schema is None:
         found = find_common_table(query, node.name)
         if found is not None:

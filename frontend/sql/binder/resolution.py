@@ -20,6 +20,7 @@ from frontend.builtin.lookup import functions_named, is_routine, written_name
 from frontend.builtin.procs import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import can_coerce
+from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.statement import StatementBinding
 from frontend.types import oids
@@ -380,7 +381,8 @@ def missing_function(
     argument_names: Sequence[str],
     position: int,
 ) -> SqlError:
-    """Build the 42883 error for a call that matches no function."""
+    """Build the 42883 error for a call that matches no function. Raise 0A000 if Boreal only lacks the function."""
+    refuse_missing(binding.catalog, "function", names[-1], position)
     return SqlError(
         "42883",
         f"function {call_signature(binding, names, given, argument_names)} does not exist",

@@ -10,7 +10,7 @@ the name wins. Two candidates on one level are ambiguous. Earlier FROM items are
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -96,12 +96,14 @@ class TableSource(Source):
         written_xmax: The value of xmax in RETURNING.
         view_plan: The query that supplies the rows if `table` is a `ViewTarget`.
         is_only: The table is named with ONLY, which excludes its partitions and inheritance children.
+        sample: Adds TABLESAMPLE to the scan.
     """
 
     view_plan: logical.Plan | None = None
     restriction: logical.Expression | None = None
     written_xmax: logical.Expression | None = None
     is_only = False
+    sample: Callable[[logical.Plan], logical.Plan] | None = None
 
     def __init__(self, query: Query, alias: str, table: Table, row_ids: Sequence[int] = ()) -> None:
         super().__init__(query, alias)
@@ -169,8 +171,10 @@ class TableSource(Source):
         if not self._secured:
             self._secured = True
             self._security = barrier(self)
-        attributes = tuple(sorted(self._columns)) if self._scanned is None else self._scanned
-        if self._security is not None and self._scanned is not None:
+        attributes = self._scanned
+        if attributes is None:
+            attributes = tuple(sorted(self._columns))
+        elif self._security is not None:
             asked = free_columns(self._security)
             named = [attribute for attribute, column in self._columns.items() if column.id in asked]
             attributes = tuple(sorted({*attributes, *named}))
@@ -182,14 +186,14 @@ class TableSource(Source):
         )
         scan: logical.Plan = own
         if (self.table.partition_key is not None or self.table.children) and not self.is_only:
-            from frontend.sql.binder.partitions import partitioned_scan
-
             scan = partitioned_scan(self.query.binding, own)
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
-        if self._security is None:
-            return scan
-        return logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
+        if self._security is not None:
+            scan = logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
+        if self.sample is not None:
+            return self.sample(scan)
+        return scan
 
 
 def _view_as_scan(plan: logical.Plan, columns: tuple[logical.Column, ...], attributes: tuple[int, ...]) -> logical.Plan:

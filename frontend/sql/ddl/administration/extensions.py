@@ -46,33 +46,36 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
     _check_release(node.name, node.release)
     schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     denied = f'permission denied to create extension "{node.name}"'
-    if fact.views and not context.principal.is_superuser:  # Their owner could redefine them for all readers.
+    if not (fact.is_trusted or context.principal.is_superuser):
         raise SqlError("42501", denied, hint="Must be superuser to create this extension.")
     if "C" not in context.principal.database_privileges():
         raise SqlError("42501", denied, hint="Must have CREATE privilege on current database to create this extension.")
-    owner = names.current_role_oid(environment)
-    for name, _ in fact.types:
-        user_types.require_free_name(environment, schema.oid, name)
     extension = Extension(
         oid=environment.draft.new_oid(),
         name=node.name,
-        owner=owner,
+        owner=names.current_role_oid(environment),
         comment=fact.comment,
         schema=schema.oid,
         release=fact.release,
         database=catalog.database_oid,
-        types=tuple(
-            [
-                ExtensionType(oid=oid, name=name, owner=owner, schema=schema.oid, extension=node.name)
-                for name, oid in fact.types
-            ]
-        ),
     )
-    environment.draft.put(extension)
+    environment.draft.put(extension := _with_all_types(environment, extension))
     if fact.views:
         relations = yield from _create_views(environment, schema.name, fact.views)
         environment.draft.put(msgspec.structs.replace(extension, relations=relations))
     return "CREATE EXTENSION"
+
+
+def _with_all_types(environment: DdlEnvironment, extension: Extension) -> Extension:
+    """Return an extension's record with the types that it does not have yet. Raise 42710 if a name is taken."""
+    types = [
+        ExtensionType(oid=oid, name=name, owner=extension.owner, schema=extension.schema, extension=extension.name)
+        for name, oid in EXTENSIONS[extension.name].types
+        if oid not in environment.draft.catalog.objects
+    ]
+    for each in types:
+        user_types.require_free_name(environment, extension.schema, each.name)
+    return msgspec.structs.replace(extension, types=(*extension.types, *types))
 
 
 def _create_views(
@@ -117,18 +120,22 @@ def require_extension(environment: DdlEnvironment, name: str) -> Extension:
 @executes(ast.AlterExtension)
 @as_generator
 def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> str:
-    """Execute ALTER EXTENSION … UPDATE or SET SCHEMA."""
+    """Execute ALTER EXTENSION … SET SCHEMA, or UPDATE, which adds the types that an earlier release lacked."""
     extension = require_extension(environment, node.name)
     names.require_owner(environment, extension)
     if node.schema is None:
         _check_release(node.name, node.release)
-        release = extension.release
-        environment.context.notice("00000", f'version "{release}" of extension "{node.name}" is already installed')
+        if (complete := _with_all_types(environment, extension)) != extension:
+            environment.draft.put(complete)
+        else:
+            message = f'version "{extension.release}" of extension "{node.name}" is already installed'
+            environment.context.notice("00000", message)
         return "ALTER EXTENSION"
     schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     if schema.oid != extension.schema:
         for _, oid in EXTENSIONS[node.name].types:
-            user_types.move(environment, oid, schema)
+            if oid in environment.draft.catalog.objects:
+                user_types.move(environment, oid, schema)
         catalog = environment.draft.catalog
         for view in map(catalog.objects.get, extension.relations):
             if isinstance(view, View):
