@@ -74,6 +74,8 @@ _LINEAR = """
     json_to_tsvector jsonb_to_tsvector setweight(tsvector,char) to_tsvector ts_headline tsvector_concat
     vector.array_to_vector vector.cosine_distance vector.inner_product vector.l1_distance vector.l2_distance
     vector.vector_negative_inner_product
+    area box circle dist_polyp dist_ppoly npoints path point poly_contain poly_contain_pt poly_contained poly_overlap
+    polygon pt_contained_poly
     collation_key
 """
 

@@ -209,13 +209,13 @@ def map_elements(function: Callable[[Any], Any], value: list[Any]) -> list[Any]:
     ]
 
 
-_NEEDS_QUOTES = re.compile(r'["\\{}, \t\n\v\f\r]')
+_NEEDS_QUOTES = re.compile(r'["\\{} \t\n\v\f\r]')
 _ESCAPED = re.compile(r'(["\\])')
 
 
 def quote_element(text: str, delimiter: str = ",") -> str:
     """Quote and escape an element's text for an array literal, if necessary."""
-    if not text or _NEEDS_QUOTES.search(text) or text.upper() == "NULL" or (delimiter != "," and delimiter in text):
+    if not text or _NEEDS_QUOTES.search(text) or text.upper() == "NULL" or delimiter in text:
         return '"' + _ESCAPED.sub(r"\\\1", text) + '"'
     return text
 

@@ -20,7 +20,7 @@ def load_rows(name: str) -> tuple[list[str], list[list[Any]]]:
     return document["columns"], document["rows"]
 
 
-UNEQUAL = frozenset({oids.JSON, 142, 600, 601, 602, 603, 604, 628, 718, oids.JSONPATH})
+UNEQUAL = frozenset({oids.JSON, 142, oids.JSONPATH}) | oids.GEOMETRIC_TYPES
 """Types that do not support equality: they have no operator class, whatever operators they may have."""
 
 UNORDERED = UNEQUAL | {oids.XID, oids.CID, oids.ACLITEM}

@@ -29,6 +29,7 @@ from frontend.types import (
     characters,
     datetime_types,
     floats,
+    geometry,
     hstore,
     integers,
     json_types,
@@ -48,7 +49,7 @@ from frontend.types import (
 from frontend.types.aclitem import parse_access_item
 from frontend.types.interface import Decoder, Encoder, Input, Output, Receive, Send, TypeBehavior
 from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
-from frontend.types.user_types import row_reader, user_behavior
+from frontend.types.user_types import row_reader, user_array_behavior, user_behavior
 from storage.catalog import type_oids
 from storage.encoding.ascii_case import lower_ascii
 
@@ -154,6 +155,7 @@ _BEHAVIORS: dict[int, TypeBehavior] = {
     **reg_types.BEHAVIORS,
     **network.BEHAVIORS,
     **bits.BEHAVIORS,
+    **geometry.BEHAVIORS,
     oids.JSONPATH: jsonpath.BEHAVIOR,
     oids.TSVECTOR: tsvector.BEHAVIOR,
     oids.TSQUERY: tsquery.BEHAVIOR,
@@ -194,6 +196,7 @@ _STRING_FORMS = frozenset(
     {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING, oids.BYTEA, oids.BIT, oids.VARBIT, oids.JSON}
     | {oids.JSONB, oids.JSONPATH, oids.TSVECTOR, oids.TSQUERY, type_oids.CASELESS_TEXT, type_oids.HSTORE}
     | {type_oids.LTREE, type_oids.VECTOR, type_oids.HALFVEC}
+    | {oids.PATH, oids.POLYGON}
 )
 _SHORT_RANGES = (3904, 3908, 3910, 3912, 3926)  # of integers, timestamps and dates
 _SHORT_FORMS = frozenset({oids.INET, oids.CIDR, oids.VOID, *_SHORT_RANGES})
@@ -239,7 +242,7 @@ def _behavior_of(oid: int) -> TypeBehavior:
         return behavior
     element = type_oids.element_of(oid)
     if element:
-        return arrays.array_behavior(element, ",", _behavior_of(element))
+        return user_array_behavior(element, _behavior_of(element))
     if type_oids.is_user_type(oid):
         form = _behavior_of(type_oids.form_of(oid))
         # The type of an extension has no definition that could change.

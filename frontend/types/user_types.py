@@ -117,6 +117,25 @@ def _domain_behavior(record: Domain, base: TypeBehavior) -> TypeBehavior:
     )
 
 
+def user_array_behavior(element: int, behavior: TypeBehavior) -> TypeBehavior:
+    """Build the behavior of an array of a user-defined type. A domain over box has the delimiter of box."""
+    usual, of_boxes = (array_behavior(element, delimiter, behavior) for delimiter in ",;")
+    if form_of(element) != oids.BYTEA:
+        return usual
+
+    def chosen(context: Context) -> TypeBehavior:
+        base = element
+        while isinstance(record := context.catalog.user_type(base), Domain):
+            base = record.type
+        return of_boxes if base == oids.BOX else usual
+
+    return replace(
+        usual,
+        input=lambda text, typmod, context: chosen(context).input(text, typmod, context),
+        output=lambda value, context: chosen(context).output(value, context),
+    )
+
+
 def user_behavior(oid: int, find: Find, form: TypeBehavior) -> TypeBehavior:
     """Build the behavior of a user-defined type, which looks up the type's current definition on each use.
 

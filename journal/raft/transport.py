@@ -75,10 +75,10 @@ _ACKNOWLEDGEMENT = "next_node_idx"
 _RAFT_FRAME = b"\x00"
 _SIDE_FRAME = b"\x01"
 
-RECORD_FORMAT = 5
+RECORD_FORMAT = 6
 """The newest format of the records in events that this release can read.
 
-Formats 2 and 4 add catalog records (`frontend.sql.ddl.format_gate`), and format 3 adds `WriteKind.DERIVE`. Format 5
+Formats 2, 4 and 6 add catalog records (`frontend.sql.ddl.format_gate`), and format 3 adds `WriteKind.DERIVE`. Format 5
 allows ranges to be merged (`storage.ranges.placement`).
 """
 

@@ -57,6 +57,8 @@ ALIKE: dict[int, int] = {
     **dict.fromkeys((651, 775, 1040), 1041),
     **dict.fromkeys((1560, 1562), TEXT),
     **dict.fromkeys((1561, 1563), 1009),
+    **dict.fromkeys((600, 601, 602, 603, 604, 628, 718), 17),  # The geometric types have no keys and no order.
+    **dict.fromkeys((1017, 1018, 1019, 1020, 1027, 629, 719), 1001),
 }
 """Maps a type to another type with the same value representation, key encoding and sort order."""
 

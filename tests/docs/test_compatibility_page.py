@@ -104,7 +104,7 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1) PARTITION BY LIST (a)",
     ],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
-    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION cube"],
+    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis"],
     "Large objects": ["SELECT lo_create(0)"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
     "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [
@@ -129,8 +129,7 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Basic regular expressions (BREs)": ["SELECT 'a' ~ '(?b)a'"],
     "Variable-width lookbehind in regular expressions": ["SELECT 'ab' ~ '(?<=a+)b'"],
-    "Geometric types, `xml` and `money`": [
-        "CREATE TABLE x (a point)",
+    "The types `xml` and `money`": [
         "CREATE TABLE x (a xml)",
         "CREATE TABLE x (a money)",
     ],

@@ -17,7 +17,7 @@ from frontend.sql.binder.stored_expressions import assign
 from frontend.sql.binder.write_targets import default_value
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
-from frontend.types import oids
+from frontend.types import geometry, oids
 from storage.catalog.objects import Column, Table
 
 
@@ -171,7 +171,7 @@ def part_type(binding: StatementBinding, column: Column, written: ast.InsertColu
             ((field.type, field.typmod) for field in fields if field.name == written.steps[0]),
             (column.type, column.typmod),
         )
-    element = 0 if any(index.slice for index in indexes) else types.element(column.type)
+    element = 0 if any(index.slice for index in indexes) else types.subscripted(column.type)
     return element or types.base(column.type)[0], column.typmod
 
 
@@ -206,7 +206,7 @@ def assign_part(
         return _assign_field(binding, column, whole, written, value)
     if column.type == oids.JSONB:
         return _assign_jsonb(query, whole, indexes, value)
-    element = types.element(column.type)
+    element = types.subscripted(column.type)
     if not element:
         raise SqlError(
             "42804",
@@ -216,6 +216,8 @@ def assign_part(
     is_slice = any(index.slice for index in indexes)
     if (base := types.base(column.type)[0]) in VECTORS:
         raise unsupported(f"assigning to elements of an {types.name(base)}", position=position)
+    if is_slice and base in geometry.ELEMENTS:
+        raise SqlError("0A000", "updates on slices of fixed-length arrays not implemented")
     wanted = base if is_slice else element
     converted = coerce_to(binding, value, wanted, column.typmod, "a")
     if converted is None:

@@ -29,7 +29,7 @@ from frontend.sql.binder.statement import Query
 from frontend.sql.binder.variables import find_variable, is_trigger_arguments, variable_or_column
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
-from frontend.types import oids
+from frontend.types import geometry, oids
 from frontend.types.arrays import DIMENSIONS_MAX
 from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.integers import saturating_int
@@ -481,7 +481,11 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
     types = binding.types
     if operand.type == oids.JSONB:
         return _jsonb_member(query, operand, node)
-    element = types.element(operand.type)
+    element = types.subscripted(operand.type)
+    if (base := types.base(operand.type)[0]) in geometry.ELEMENTS:
+        operand = coerce_to(binding, operand, base, -1, "i") or operand
+        if any(index.slice for index in node.indexes):
+            raise SqlError("0A000", "slices of fixed-length arrays not implemented")
     if operand.type == oids.NAME and len(node.indexes) == 1 and not node.indexes[0].slice:
         element = oids.CHAR  # name is a 0-based array of characters; pg_dump uses typname[0]
     if not element:

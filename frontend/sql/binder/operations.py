@@ -167,7 +167,7 @@ def has_ordering(binding: StatementBinding, oid: int) -> bool:
     element = types.element(oid)
     if element and types.fact(oid).length == -1 and oid not in (oids.INT2VECTOR, oids.OIDVECTOR):
         return has_ordering(binding, element)
-    return oid not in UNORDERED
+    return types.base(oid)[0] not in UNORDERED
 
 
 def require_equality(binding: StatementBinding, oid: int, position: int) -> None:
@@ -179,7 +179,7 @@ def require_equality(binding: StatementBinding, oid: int, position: int) -> None
     inner = oid
     while element and types.fact(inner).length == -1 and inner not in (oids.INT2VECTOR, oids.OIDVECTOR):
         inner, element = element, types.element(element)
-    if inner in UNEQUAL or find_operator(binding, "=", inner, inner) is None:
+    if types.base(inner)[0] in UNEQUAL or find_operator(binding, "=", inner, inner) is None:
         raise SqlError(
             "42883",
             f"could not identify an equality operator for type {binding.types.name(oid)}",

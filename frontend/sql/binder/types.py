@@ -16,7 +16,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
-from frontend.types import oids
+from frontend.types import geometry, oids
 from frontend.types.characters import integer_modifier
 from frontend.types.collations import DEFAULT_COLLATION
 from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
@@ -179,6 +179,10 @@ class Types:
         oid = self.base(oid)[0]
         fact = self.fact(oid)
         return fact.element if fact.category == "A" or oid == oids.RECORDARRAY else 0
+
+    def subscripted(self, oid: int) -> int:
+        """Return the type of `value[i]` for an array, point, line, lseg or box, or 0 for other types."""
+        return geometry.ELEMENTS.get(self.base(oid)[0]) or self.element(oid)
 
     def array(self, oid: int) -> int:
         """Return the array type for an element type, or 0 if there is none."""

@@ -38,7 +38,7 @@ from frontend.sql.functions.record_columns import checked_field
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
-from frontend.types import oids
+from frontend.types import geometry, oids
 from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
 from frontend.types.registry import hash_key, is_short, is_string, type_by_oid
@@ -787,6 +787,9 @@ class Expressions:
         if expression.operand.type == oids.NAME:
             name = self.module.bind(values.name_character, "character")
             return Binding(f"{name}({operand}, {self._subscripts(expression, scope)})", True)
+        if expression.operand.type in geometry.ELEMENTS:
+            name = self.module.bind(geometry.element, "element")
+            return Binding(f"{name}({expression.operand.type}, {operand}, {self._subscripts(expression, scope)})", True)
         base = 0 if expression.operand.type in (oids.INT2VECTOR, oids.OIDVECTOR) else 1
         name = self.module.bind(values.array_slice if expression.slice else values.array_element, "subscript")
         return Binding(f"{name}({operand}, {self._subscripts(expression, scope)}, {base})", True)
@@ -809,6 +812,8 @@ class Expressions:
     def _subscript_assign(self, expression: logical.SubscriptAssign, scope: Scope) -> Binding:
         if expression.type == oids.JSONB:
             assign: Callable[..., Any] = guarded(assign_member, costs.linear)
+        elif expression.type in geometry.ELEMENTS:
+            assign = geometry.with_element
         else:
             assign = array_assignment.assign_slice if expression.slice else array_assignment.assign_element
         operand, value = self.code(expression.operand, scope), self.code(expression.value, scope)

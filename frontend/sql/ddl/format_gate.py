@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from frontend.errors import SqlError
 from frontend.types import oids
 from frontend.types.collations import C_COLLATIONS
-from frontend.types.registry import is_known_type, type_by_oid
+from frontend.types.registry import element_type, is_known_type, type_by_oid
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -39,7 +39,7 @@ _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 
 def required_format(item: CatalogObject) -> int:
     """Return the oldest record format that has everything in a record."""
-    oldest = TRAITS[type(item)].record_format
+    oldest = max(TRAITS[type(item)].record_format, 6 if _has_geometry(item) else 1)
     has_references = any(SEPARATOR in each.stored for each in definitions_of(item))
     if has_references or (isinstance(item, Index) and item.has_entry_lists):
         return max(oldest, 4)
@@ -49,6 +49,16 @@ def required_format(item: CatalogObject) -> int:
 def uses_format(catalog: Catalog, record_format: int) -> bool:
     """Check whether a catalog has a record that requires this format or a later one."""
     return any(required_format(item) >= record_format for item in catalog.objects.values())
+
+
+def _has_geometry(item: CatalogObject) -> bool:
+    """Check whether a record has a column, key or base type of the geometric types, which format 6 added."""
+    parts = [part for name in ("columns", "attributes", "key") for part in getattr(item, name, ())]
+    types = [part.type for part in parts] + ([item.type] if isinstance(item, Domain) else [])
+    return any(
+        oid in oids.GEOMETRIC_TYPES or (is_known_type(oid) and element_type(oid) in oids.GEOMETRIC_TYPES)
+        for oid in types
+    )
 
 
 def _needs_format_2(item: CatalogObject) -> bool:

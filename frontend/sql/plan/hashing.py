@@ -8,6 +8,7 @@ from frontend.types.registry import type_by_oid
 from storage.catalog.type_oids import form_of
 
 _INTEGERS = frozenset([oids.INT2, oids.INT4, oids.INT8, oids.OID])
+_UNHASHABLE = oids.GEOMETRIC_TYPES | {oids.RECORD, oids.JSON, oids.UNKNOWN}
 
 
 def is_plain_equality(expression: logical.Expression) -> bool:
@@ -28,9 +29,9 @@ def is_plain_equality(expression: logical.Expression) -> bool:
 def hashable(type_oid: int) -> bool:
     """Check whether the type's values, or their hash keys, work as dict keys that agree with SQL's =.
 
-    Records do not, because they may contain NULLs.
+    Records do not, because they may contain NULLs. The = of a geometric type has a tolerance, or compares sizes.
     """
-    if type_oid in (oids.RECORD, oids.JSON, oids.UNKNOWN) or form_of(type_oid) >= oids.FIRST_USER_OID:
+    if type_oid in _UNHASHABLE or form_of(type_oid) >= oids.FIRST_USER_OID:
         return False
     entry = type_by_oid(type_oid)
     return entry.element == 0 or entry.hash_key is not None

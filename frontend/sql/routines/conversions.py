@@ -149,7 +149,7 @@ def _with_part(
         return assigned(query, value, whole.type, whole.typmod)
     step, column = steps[0], Column(number=1, name=name, type=whole.type, typmod=whole.typmod)
     if isinstance(step, list):
-        is_slice, element = any(index.slice for index in step), types.element(whole.type)
+        is_slice, element = any(index.slice for index in step), types.subscripted(whole.type)
         part = logical.Subscript(
             type=types.base(whole.type)[0] if is_slice or not element else element,
             typmod=whole.typmod,

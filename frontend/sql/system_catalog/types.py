@@ -45,10 +45,11 @@ def _pg_type(context: Context, objects: Objects) -> Iterator[Row]:
             row = _user_row(context.catalog, item)
             yield row
             if array_of(item.oid):
-                yield _array_row(item, array_of(item.oid), item.oid, "d" if row[_ALIGNMENT] == "d" else "i")
+                alignment = "d" if row[_ALIGNMENT] == "d" else "i"
+                yield _array_row(item, array_of(item.oid), item.oid, alignment, row[_DELIMITER])
 
 
-_OUTPUT, _SEND, _ALIGNMENT = 16, 18, 22
+_DELIMITER, _OUTPUT, _SEND, _ALIGNMENT = 10, 16, 18, 22
 
 
 @cache
@@ -89,17 +90,17 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
     else:
         source = _user_row(catalog, base) if base.oid == item.type else _array_row(base, item.type, base.oid, "i")
     return (
-        item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[10], 0, 0, 0,
+        item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[_DELIMITER], 0, 0, 0,
         array_of(item.oid), _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND], 0, 0, 0,
         *source[_ALIGNMENT:24], item.not_null, item.type, item.typmod, 0, item.collation,
         *[shown(catalog, item.default)] * 2, acl,
     )  # fmt: skip
 
 
-def _array_row(item: Table | View | UserType, oid: int, element: int, alignment: str) -> Row:
+def _array_row(item: Table | View | UserType, oid: int, element: int, alignment: str, delimiter: str = ",") -> Row:
     collation = item.collation if isinstance(item, Domain) else 0
     return (
-        oid, array_type_name(item.name), item.schema, item.owner, -1, False, "b", "A", False, True, ",", 0,
+        oid, array_type_name(item.name), item.schema, item.owner, -1, False, "b", "A", False, True, delimiter, 0,
         _function("array_subscript_handler"), element, 0, *_conversions("array"), 0, 0, _function("array_typanalyze"),
         alignment, "x", False, 0, -1, 0, collation, None, None, None,
     )  # fmt: skip

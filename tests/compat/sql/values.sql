@@ -111,7 +111,7 @@ SELECT B'101';
 SELECT xmlparse(content '<a/>');
 SELECT int4range(1, 5);
 -- diverges: a type that is not supported yet
-SELECT point(1, 2);
+SELECT xmlcomment('a');
 SELECT '[1:2]={1,2}'::int[], ('{1,2}'::int[])[1][2][3][4][5][6];
 SELECT ('{}'::int[])[1][2][3][4][5][6][7];
 -- diverges: an array of vectors is refused

@@ -1,0 +1,60 @@
+-- The geometric types in tables, arrays, domains and queries. test_geometry.py compares their functions.
+create table shapes (id int primary key, p point default '(0,0)', s lseg, l line, b box, h path, g polygon, c circle);
+insert into shapes values (1, point(1, 2), '[(0,0),(1,1)]', '{1,-1,0}', '(0,0),(2,3)', '[(0,0),(1,1),(2,0)]', '((0,0),(0,3),(3,3))', '<(1,1),2>');
+insert into shapes values (2, '(4,6)', '1,2,3,4', '(0,1),(5,1)', '(1,1),(4,3)', '((0,0),(1,1))', '(1,1)', '5,5,0.1');
+insert into shapes (id) values (3);
+select * from shapes order by id;
+select id, p[0], p[1], p[2], p[-1], p[null], p[0][0], s[1], l[2], b[0], (b[1])[0] from shapes order by id;
+select p[0:1] from shapes;
+select c[0] from shapes;
+update shapes set p[1] = 7, b[0] = '(-1,-1)', l[0] = '2.5', s[1] = null where id in (1, 3) returning p, b, l, s;
+update shapes set p[2] = 7;
+update shapes set p[null] = 7;
+update shapes set p[0][0] = 7;
+update shapes set p[0] = true;
+insert into shapes (id, p[0]) values (4, 1) returning p;
+select id from shapes where p <@ polygon '((0,0),(0,9),(3,9),(3,0))' order by p <-> '(9,9)';
+select b::polygon, b::circle, b::lseg, b::point, p::box, g::path, g::box, c::polygon::text, c::box from shapes where id = 2;
+select circle '(1,1),0'::polygon;
+select h::polygon from shapes where id = 1;
+select to_json(p), to_jsonb(b), row(p, c), @-@ h, # g, @@ c, ?- l, ?| s from shapes where id = 2;
+set extra_float_digits = -12;
+select point(1 / 3.0, 2), circle(point(0, 0), pi());
+reset extra_float_digits;
+-- There is no order and no equality to group by.
+select distinct p from shapes;
+select b from shapes order by b;
+select count(*) from shapes group by c;
+select p = p from shapes;
+create index on shapes (b);
+create table keyed (p point primary key);
+-- The = of boxes compares areas, so no hash table or equivalence may stand in for it.
+create table boxes (id int, b box);
+insert into boxes values (1, '(0,0),(2,3)'), (2, '(5,5),(8,7)'), (3, '(0,0),(1,6.0000008)'), (4, '(0,0),(1,6.0000016)'), (5, '(0,0),(1,NaN)');
+select x.id, y.id from boxes x join boxes y on x.b = y.b order by 1, 2;
+select count(*) from boxes x, boxes y, boxes z where x.b = y.b and y.b = z.b;
+select id from boxes where b in ('(0,0),(6,1)', '(0,0),(9,9)') order by 1;
+select id from boxes where b in (select b from boxes where id = 2) order by 1;
+select id from boxes where b = any (array[box '(0,0),(6,1)']) and not b < '(0,0),(1,1)' order by 1;
+select id, (select count(*) from boxes y where y.b = x.b), nullif(b, '(0,0),(6,1)') from boxes x order by 1;
+select id from boxes where b is not distinct from '(0,0),(6,1)' order by 1;
+-- Arrays
+select '{(1,1),(0,0);(2,2),(3,3);NULL}'::box[], array[[box '1,1,0,0'], [box '2,2,0,0']], '{"(1,2)",NULL}'::point[];
+select array_agg(b order by id), (array_agg(b order by id))[2], array_to_string(array_agg(b order by id), '|') from boxes;
+create table lists (b box[], p point[], g polygon[]);
+insert into lists values ('{(1,1),(0,0);(2,2),(3,3)}', array[point(1, 2)], array[polygon '(1,1),(2,2)']);
+select *, (p[1])[0], b::polygon[], unnest(b) from lists;
+copy lists to stdout;
+copy (select * from shapes order by id) to stdout (format csv);
+-- Stored definitions
+create view near as select id, p[0] as x, p <-> '(1,1)' as d from shapes where p <@ circle '((0,0),10)';
+select * from near order by id;
+create table derived (x float8, p point generated always as (point(x, x)) stored, check (p <@ box '(0,0),(9,9)'));
+insert into derived values (1) returning p;
+insert into derived values (10);
+create index on shapes ((p[0]));
+select id from shapes where p[0] = 4;
+alter table lists alter p type text, add c circle default '1,2,3';
+select p, c from lists;
+analyze shapes, boxes, lists;
+do $$ declare p point := '(1,2)'; begin p[0] := p[1] + 1; raise notice '%', p; end $$;
