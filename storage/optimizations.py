@@ -60,6 +60,8 @@ class Switches:
         implied_predicates: a partial index serves conditions that do not repeat its predicate. They imply it.
         inverted_index_scans: a GIN index proposes rows. Its operator class knows the operator; the condition is tested
             again.
+        distance_scans: a spatial index returns rows in the order of their distance. The order is ascending with NULLs
+            last, and the other operand is a point or cube that does not depend on the row.
         skipped_rechecks: a text search by an expression index does not compute the expression again. The query has only
             & and | of lexemes without weights, and all their posting lists were read.
         or_scans: an OR reads the union of several paths. Each arm has a path; the condition is tested again.
@@ -229,6 +231,7 @@ class Switches:
     compound_bounds: bool = True
     implied_predicates: bool = True
     inverted_index_scans: bool = True
+    distance_scans: bool = True
     skipped_rechecks: bool = True
     or_scans: bool = True
     ordered_scans: bool = True

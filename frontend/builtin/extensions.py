@@ -13,7 +13,16 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from storage.catalog.type_oids import CITEXT_OID, HALFVEC_OID, HSTORE_OID, LQUERY_OID, LTREE_OID, VECTOR_OID
+from storage.catalog.type_oids import (
+    CITEXT_OID,
+    CUBE_OID,
+    EARTH_OID,
+    HALFVEC_OID,
+    HSTORE_OID,
+    LQUERY_OID,
+    LTREE_OID,
+    VECTOR_OID,
+)
 
 
 class ExtensionFunction(NamedTuple):
@@ -76,6 +85,8 @@ class AvailableExtension(NamedTuple):
     types: tuple[tuple[str, int], ...] = ()
     casts: tuple[ExtensionCast, ...] = ()
     views: tuple[tuple[str, str], ...] = ()  # (name, query); readable by all roles
+    requires: tuple[str, ...] = ()
+    domains: tuple[tuple[str, str], ...] = ()  # (name in `types`, definition); {extension} stands for its schema
 
 
 _STATEMENT_COLUMNS = (
@@ -444,6 +455,68 @@ def _ltree() -> AvailableExtension:
     )  # fmt: skip
 
 
+CUBE_COMPARISONS = (
+    ("=", "cube_eq", "="), ("<>", "cube_ne", "<>"), ("<", "cube_lt", ">"), ("<=", "cube_le", ">="),
+    (">", "cube_gt", "<"), (">=", "cube_ge", "<="),
+)  # fmt: skip
+
+
+def _cube() -> AvailableExtension:
+    tests = (
+        *CUBE_COMPARISONS,
+        ("&&", "cube_overlap", "&&"),
+        ("@>", "cube_contains", "<@"),
+        ("<@", "cube_contained", "@>"),
+    )
+    operators = [(*test, "cube", "cube") for test in tests] + [
+        ("<->", "cube_distance", "<->", "cube", "cube"), ("<#>", "distance_taxicab", "<#>", "cube", "cube"),
+        ("<=>", "distance_chebyshev", "<=>", "cube", "cube"),
+        ("->", "cube_coord", "", "cube", "int4"), ("~>", "cube_coord_llur", "", "cube", "int4"),
+    ]  # fmt: skip
+    constructors = ("float8", "float8,float8", "_float8", "_float8,_float8", "cube,float8", "cube,float8,float8")
+    functions = [
+        *[(f"{name}(cube,cube)", "bool") for _, name, _ in tests],
+        *[(f"{name}(cube,{right})", "float8") for _, name, _, _, right in operators[len(tests) :]],
+        *[(f"cube({arguments})", "cube") for arguments in constructors],
+        ("cube_cmp(cube,cube)", "int4"), ("cube_union(cube,cube)", "cube"), ("cube_inter(cube,cube)", "cube"),
+        ("cube_size(cube)", "float8"), ("cube_subset(cube,_int4)", "cube"), ("cube_dim(cube)", "int4"),
+        ("cube_ll_coord(cube,int4)", "float8"), ("cube_ur_coord(cube,int4)", "float8"), ("cube_is_point(cube)", "bool"),
+        ("cube_enlarge(cube,float8,int4)", "cube"), ("cube_send(cube)", "bytea"),
+    ]  # fmt: skip
+    return AvailableExtension(
+        "cube", "1.5", "data type for multidimensional cubes",
+        tuple([ExtensionFunction(14710 + place, *each) for place, each in enumerate(functions)]),
+        tuple([ExtensionOperator(14750 + place, *each) for place, each in enumerate(operators)]),
+        operator_classes=("gist_cube_ops", "cube_ops"), types=(("cube", CUBE_OID),),
+    )  # fmt: skip
+
+
+CUBE_CLASSES = {"gist_cube_ops": ("gist", 14770), "cube_ops": ("btree", 14771)}
+"""The access method and OID of each of cube's operator classes. Both are the default."""
+
+_EARTHDISTANCE = AvailableExtension(
+    "earthdistance", "1.1", "calculate great-circle distances on the surface of the Earth",
+    (
+        ExtensionFunction(14780, "earth()", "float8", strict=False),
+        ExtensionFunction(14781, "sec_to_gc(float8)", "float8"),
+        ExtensionFunction(14782, "gc_to_sec(float8)", "float8"),
+        ExtensionFunction(14783, "ll_to_earth(float8,float8)", "earth"),
+        ExtensionFunction(14784, "latitude(earth)", "float8"),
+        ExtensionFunction(14785, "longitude(earth)", "float8"),
+        ExtensionFunction(14786, "earth_distance(earth,earth)", "float8"),
+        ExtensionFunction(14787, "earth_box(earth,float8)", "cube"),
+        ExtensionFunction(14788, "geo_distance(point,point)", "float8"),
+    ),
+    (ExtensionOperator(14790, "<@>", "geo_distance", "<@>", "point", "point"),),
+    types=(("earth", EARTH_OID),), requires=("cube",),
+    domains=((
+        "earth",
+        "{cube}.cube CONSTRAINT not_point CHECK ({cube}.cube_is_point(VALUE)) "
+        "CONSTRAINT not_3d CHECK ({cube}.cube_dim(VALUE) <= 3) "
+        "CONSTRAINT on_surface CHECK (abs({cube}.cube_distance(VALUE, '(0)') / 6378168 - 1) < 1e-6)",
+    ),),
+)  # fmt: skip
+
 EXTENSIONS = {
     fact.name: fact
     for fact in (
@@ -470,6 +543,8 @@ EXTENSIONS = {
         AvailableExtension("plpgsql", "1.0", "PL/pgSQL procedural language", relocatable=False, schema="pg_catalog"),
         AvailableExtension("unaccent", "1.1", "text search dictionary that removes accents", _UNACCENT),
         AvailableExtension("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
+        _cube(),
+        _EARTHDISTANCE,
         _ltree(),
         _pgvector(),
     )

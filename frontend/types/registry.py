@@ -27,6 +27,7 @@ from frontend.types import (
     arrays,
     bits,
     characters,
+    cube,
     datetime_types,
     floats,
     geometry,
@@ -170,6 +171,7 @@ _BEHAVIORS[type_oids.LTREE] = ltree.BEHAVIOR
 _BEHAVIORS[type_oids.LQUERY_OID] = lquery.BEHAVIOR
 _BEHAVIORS[type_oids.VECTOR] = pgvector.VECTOR.behavior()
 _BEHAVIORS[type_oids.HALFVEC] = pgvector.HALFVEC.behavior()
+_BEHAVIORS[type_oids.CUBE] = cube.BEHAVIOR
 _PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
 for _kind in ranges.RANGE_FORMS.values():
     _BEHAVIORS[_kind.oid] = ranges.range_behavior(_kind, _BEHAVIORS.get(_kind.subtype, _PLAIN_BOUND))
@@ -188,15 +190,15 @@ LIKE_BUILT_IN = {
     type_oids.LTREE: oids.JSONB,
     type_oids.LTREE + 1: 3807,
     type_oids.LQUERY_OID: oids.JSONPATH,
-    **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC), oids.BYTEA),
-    **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1), 1001),
+    **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC, type_oids.CUBE), oids.BYTEA),
+    **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1, type_oids.CUBE + 1), 1001),
 }
 """Maps storage forms that are not PostgreSQL types, and lquery, to the built-in type whose pg_type row they borrow."""
 _STRING_FORMS = frozenset(
     {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING, oids.BYTEA, oids.BIT, oids.VARBIT, oids.JSON}
     | {oids.JSONB, oids.JSONPATH, oids.TSVECTOR, oids.TSQUERY, type_oids.CASELESS_TEXT, type_oids.HSTORE}
     | {type_oids.LTREE, type_oids.VECTOR, type_oids.HALFVEC}
-    | {oids.PATH, oids.POLYGON}
+    | {oids.PATH, oids.POLYGON, type_oids.CUBE}
 )
 _SHORT_RANGES = (3904, 3908, 3910, 3912, 3926)  # of integers, timestamps and dates
 _SHORT_FORMS = frozenset({oids.INET, oids.CIDR, oids.VOID, *_SHORT_RANGES})

@@ -33,7 +33,7 @@ UNMEASURED_COLUMNS_MAX = 4
 
 _INTEGERS = oids.INT8, oids.OID, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.PG_LSN, oids.XID8
 _TEXTS = oids.TEXT, oids.BPCHAR, oids.CHAR, oids.JSONB, oids.REFCURSOR, oids.ACLITEM
-_BYTES = oids.BYTEA, oids.INET, oids.TSVECTOR, oids.TSQUERY, type_oids.VECTOR, type_oids.HALFVEC
+_BYTES = oids.BYTEA, oids.INET, oids.TSVECTOR, oids.TSQUERY, type_oids.VECTOR, type_oids.HALFVEC, type_oids.CUBE
 _SCALARS: dict[int, Any] = {
     oids.BOOL: bool,
     oids.INT2: Annotated[int, Meta(ge=-(2**15), lt=2**15)],

@@ -9,7 +9,7 @@ catalog with one scan.
       ├─ schemas       oid → Schema
       ├─ relations     oid → Relation: Table | View | Sequence | Index
       │                (one OID space and one namespace, like pg_class)
-      ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
+      ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | InstalledType
       ├─ members       oid → SchemaMember, such as a Routine or Collation
       ├─ roles         oid → Role
       ├─ publications  oid → Publication
@@ -36,8 +36,8 @@ from storage.catalog.objects import (
     CatalogObject,
     Database,
     Extension,
-    ExtensionType,
     Index,
+    InstalledType,
     Publication,
     Relation,
     Role,
@@ -205,7 +205,7 @@ class Catalog:
 
     def holder_of(self, oid: int) -> Extension | None:
         """Return the extension whose record contains type `oid`, or None if the object has its own record."""
-        if not isinstance(self.objects.get(oid), ExtensionType):
+        if not isinstance(self.objects.get(oid), InstalledType):
             return None
         return next((item for item in self.extensions.values() if any(made.oid == oid for made in item.types)), None)
 

@@ -16,6 +16,8 @@ from typing import Literal, NamedTuple, get_args
 
 import msgspec
 
+from storage.catalog.type_oids import CUBE_OID
+
 FIRST_USER_OID = 16384
 PG_CATALOG_OID = 11
 PUBLIC_OID = 2200
@@ -166,11 +168,19 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
 IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin"]
 IndexStructure = Literal["", "inverted", "none"]
 
+SPATIAL_CLASSES = {
+    **dict.fromkeys(("point_ops", "quad_point_ops", "kd_point_ops"), 600),
+    **dict.fromkeys(("box_ops", "box_inclusion_ops"), 603),
+    "poly_ops": 604, "circle_ops": 718, "gist_cube_ops": CUBE_OID,
+}  # fmt: skip
+"""The operator classes whose keys are bounding boxes (`frontend.sql.executor.spatial`), and the type of each."""
+
 
 class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     """One part of an index key: a column (number > 0) or an expression (number 0, canonical SQL text).
 
     Attributes:
+        operator_class: None for the type's default class, unless that is in `SPATIAL_CLASSES`.
         collation: OID of the collation given with COLLATE, or 0 if it is the column's or the type's own.
         locale: The locale by which the keys are ordered. None if they hold the value's own bytes.
     """
@@ -184,6 +194,12 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     operator_class: str | None = None
     collation: int = 0
     locale: Locale | None = None
+
+    @property
+    def written_class(self) -> str | None:
+        """Return the name of the operator class, or None if it is the default of the type."""
+        is_default = self.operator_class in SPATIAL_CLASSES and self.operator_class != "kd_point_ops"
+        return None if is_default else self.operator_class
 
 
 class Index(Record, frozen=True, kw_only=True, tag="index"):
@@ -246,7 +262,13 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     @property
     def is_searchable(self) -> bool:
         """Check whether the index is a B-tree whose entries are sorted by `key`."""
-        return self.is_ordered and (not self.operators or self.entry_order == [*range(len(self.key))])
+        return self.is_ordered and (
+            not self.operators
+            or (
+                self.entry_order == [*range(len(self.key))]
+                and not any(part.operator_class in SPATIAL_CLASSES for part in self.key)
+            )
+        )
 
     @property
     def is_inverted(self) -> bool:
@@ -781,7 +803,14 @@ class ExtensionType(Record, frozen=True, kw_only=True, tag="extension type"):
     extension: str
 
 
-UserType = EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
+class ExtensionDomain(Domain, frozen=True, kw_only=True, tag="extension domain"):
+    """A domain that belongs to an extension in the same way as an `ExtensionType`."""
+
+    extension: str
+
+
+InstalledType = ExtensionType | ExtensionDomain
+UserType = EnumType | Domain | CompositeType | UserRange | UserMultirange | InstalledType
 """A type created by a user or installed by an extension.
 
 Its array type has no record: `type_forms.array_of` computes that OID.
@@ -807,7 +836,7 @@ class Extension(Record, frozen=True, kw_only=True, tag="extension"):
     schema: int
     release: str
     relations: tuple[int, ...] = ()
-    types: tuple[ExtensionType, ...] = ()
+    types: tuple[InstalledType, ...] = ()
 
 
 class SchemaMember(Record, frozen=True, kw_only=True):

@@ -25,14 +25,15 @@ _END = 0x70000000
 _FORM_SHIFT = 23
 _ARRAY_SHIFT = 22
 _ARRAY_BIT = 1 << _ARRAY_SHIFT
-NUMBER_MAX = _ARRAY_BIT - 1
+_NUMBER_MASK = _ARRAY_BIT - 1
+NUMBER_MAX = _NUMBER_MASK - 1
 
 TEXT, RECORD, ENUM = 25, 2249, 3500
-PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE = range(9000, 9014, 2)
+PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE, CUBE = range(9000, 9016, 2)
 """Pseudo-OIDs of forms that have no built-in PostgreSQL type. No real type has these OIDs.
 
 They stand for ranges of floats, strings or bytes, multiranges of those, case-insensitive text, hstore, and the
-types of pgvector and ltree.
+types of pgvector, ltree and cube.
 """
 
 # (type OID, array type OID). Positions in this tuple are encoded in OIDs on disk, so only append, up to 48 entries. The
@@ -45,7 +46,7 @@ _PAIRS: tuple[tuple[int, int], ...] = (
     (3904, 3905), (3906, 3907), (3908, 3909), (3910, 3911), (3912, 3913), (3926, 3927), (4451, 6150), (4532, 6151),
     (4533, 6152), (4534, 6153), (4535, 6155), (4536, 6157), (PLAIN_RANGE, PLAIN_RANGE + 1),
     (PLAIN_MULTIRANGE, PLAIN_MULTIRANGE + 1), (CASELESS_TEXT, CASELESS_TEXT + 1), (HSTORE, HSTORE + 1),
-    (3614, 3643), (3615, 3645), (VECTOR, VECTOR + 1), (HALFVEC, HALFVEC + 1), (LTREE, LTREE + 1),
+    (3614, 3643), (3615, 3645), (VECTOR, VECTOR + 1), (HALFVEC, HALFVEC + 1), (LTREE, LTREE + 1), (CUBE, CUBE + 1),
 )  # fmt: skip
 
 ALIKE: dict[int, int] = {
@@ -80,7 +81,10 @@ VECTOR_OID = USER_BIT | _FORMS[VECTOR] << _FORM_SHIFT
 HALFVEC_OID = USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
 LTREE_OID = USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
 LQUERY_OID = USER_BIT | _FORMS[TEXT] << _FORM_SHIFT
+CUBE_OID = USER_BIT | _FORMS[CUBE] << _FORM_SHIFT
 """OIDs of the extension types in every database. No other type has the number 0."""
+EARTH_OID = CUBE_OID | _NUMBER_MASK
+"""OID of earthdistance's domain over cube in every database."""
 
 
 def is_user_type(oid: int) -> bool:
@@ -117,7 +121,7 @@ def range_forms(subtype: int) -> tuple[int, int]:
 
 def number_of(oid: int) -> int:
     """Return the serial number in the low 22 bits of a user-defined type's OID, as passed to `type_oid`."""
-    return oid & NUMBER_MAX
+    return oid & _NUMBER_MASK
 
 
 def form_of(oid: int) -> int:

@@ -19,7 +19,7 @@ Each column is self-delimiting, so no key is a prefix of another key of the same
     "char"                 its byte (omitted if zero), then 00
     pg_lsn; tid            8 bytes; 16 bytes
     oidvector              the element count, then each element
-    jsonb                  see `_encode_jsonb`
+    jsonb, cube            see `_encode_jsonb` and `encode_cube`
     ranges                 01 if empty; else 02, the lower bound and the upper bound. An unbounded side is 01 (lower)
                            or 03 (upper). Any other bound is 02, the value, and 01 or 02 according to whether the
                            boundary lies just before or just after the value.
@@ -44,8 +44,9 @@ from operator import lt
 from typing import Any, NamedTuple, Protocol
 
 from storage.catalog.objects import Locale
-from storage.catalog.type_oids import CASELESS_TEXT, HSTORE, LTREE, form_of
+from storage.catalog.type_oids import CASELESS_TEXT, CUBE, HSTORE, LTREE, form_of
 from storage.encoding.ascii_case import lower_ascii
+from storage.encoding.cubes import limits, unpack_cube
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_ARRAYS, RANGE_SUBTYPES, Range
 
 PREFIX_LENGTH = 6
@@ -218,6 +219,21 @@ def _encode_address(value: bytes) -> bytes:
     return value
 
 
+def encode_cube(value: bytes) -> bytes:
+    """Encode the lower corner, the upper corner and the number of dimensions. A corner sorts as if padded with zeros.
+
+    Only coordinates other than zero are written. Each follows its sign and its place, because an earlier one puts the
+    cube further from the cube that has zero there.
+    """
+    key = b""
+    for corner in limits(unpack_cube(value)):
+        for place, number in enumerate(corner):
+            if number:
+                key += bytes((1, place) if number < 0 else (3, 255 - place)) + _encode_float(number)
+        key += b"\x02"
+    return key + value[3:4]
+
+
 def _encode_plain(value: float | str | bytes) -> bytes:
     """Encode a range bound that is a float, a string or bytes."""
     if isinstance(value, str):
@@ -287,6 +303,7 @@ _ENCODERS: dict[int, Callable[[Any], bytes]] = {
     CASELESS_TEXT: _encode_caseless,
     HSTORE: _encode_text,
     LTREE: _encode_text,
+    CUBE: encode_cube,
 }
 _ENCODERS.update(
     {oid: _range_encoder(_ENCODERS.get(subtype, _encode_plain)) for oid, subtype in RANGE_SUBTYPES.items()}
@@ -298,6 +315,7 @@ _ARRAY_ELEMENTS: dict[int, int] = {
     1016: 20, 1021: 700, 1022: 701, 1028: 26, 1115: 1114, 1182: 1082, 1183: 1083, 1185: 1184, 1187: 1186, 1231: 1700,
     1270: 1266, 1561: 1560, 1563: 1562, 2207: 2202, 2210: 2205, 2211: 2206, 2951: 2950, 3221: 3220, 3807: 3802,
     4090: 4089, 4097: 4096, CASELESS_TEXT + 1: CASELESS_TEXT, HSTORE + 1: HSTORE, LTREE + 1: LTREE, **RANGE_ARRAYS,
+    CUBE + 1: CUBE,
 }  # fmt: skip
 
 

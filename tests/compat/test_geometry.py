@@ -1,4 +1,4 @@
-"""The geometric types give PostgreSQL's results, to the last bit and with the same errors.
+"""The geometric types, cube and earthdistance give PostgreSQL's results, to the last bit and with the same errors.
 
 Method: both servers evaluate every function of these types, and their text input, for random arguments. Coordinates
 come from a small grid, so that objects often touch, with some that are within the tolerance of it, huge, tiny, infinite
@@ -8,6 +8,7 @@ or NaN. The soak runs fifty times as many cases.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from random import Random
 
 import psycopg
@@ -15,9 +16,10 @@ import pytest
 
 from frontend.builtin import procs
 from frontend.types import oids
-from tests.oracle import Oracle
+from tests.compat.differential import differences
+from tests.oracle import Oracle, needs_icu, oracle_with_extensions
 from tests.server import Server
-from tests.soak import SOAK
+from tests.soak import SOAK, soak
 
 CASES = 1000 if SOAK else 20
 _UNUSUAL = ("1.0000005", "2.000002", "-0", "1e-7", "0.1", "1e300", "-1e308", "1e-300", "Infinity", "-Infinity", "NaN")
@@ -100,3 +102,57 @@ def test_text_input(boreal: Server, oracle: Oracle) -> None:
                 parts[random.randrange(len(parts))] = random.choice(_FRAGMENTS)
             cases.append((f"SELECT $1::{name}", "".join(parts), ""))
     assert_same_results(boreal.dsn, oracle.dsn, cases)
+
+
+@pytest.fixture(scope="module")
+def contrib() -> Iterator[Oracle]:
+    """Yield a PostgreSQL that has the extensions."""
+    with oracle_with_extensions() as server:
+        yield server
+
+
+def _cube_argument(random: Random, type_name: str, dimensions: int, *, is_compared: bool) -> str:
+    if type_name == "earth":
+        return random.choice(("6378168", "0,0,-6378168", "3826900.8,5102534.4", "0,-5102534.4,3826900.8", "1"))
+    if type_name == "float8" and random.random() < 0.5:
+        return str(random.uniform(-200, 200) * random.choice((1, 1, 1e5)))
+    if type_name in ("int4", "float8", "point"):
+        return str(random.randint(-3, 7)) if type_name == "int4" else _value(random, type_name)
+    if type_name == "_int4":
+        return random.choice(("{}", "{1}", "{2,1,1}", "{0}", "{NULL}", "{{1},{3}}"))
+    # PostgreSQL's order is not transitive if there is a NaN, or if boxes differ in their dimensions.
+    count = dimensions if is_compared else random.choice((dimensions, random.randint(0, 4)))
+    corners = [",".join(random_numbers(random, count)) for _ in range(random.randint(1, 2))]
+    text = f"{{{corners[0]}}}" if type_name == "_float8" else ",".join([f"({corner})" for corner in corners])
+    return text.replace("NaN", "5") if is_compared else text
+
+
+def _cube_calls() -> Iterator[Case]:
+    random = Random(0)
+    for proc in (*procs.extension_procs()["cube"], *procs.extension_procs()["earthdistance"]):
+        types = [procs.type_name(oid) for oid in proc.argument_types] or ["int4"]
+        is_compared = proc.source.removeprefix("cube_") in ("eq", "ne", "lt", "le", "gt", "ge", "cmp")
+        for _ in range(CASES):
+            dimensions = random.randint(1, 3)
+            texts = [_cube_argument(random, name, dimensions, is_compared=is_compared) for name in types]
+            values = zip(("$1", "$2", f"'{texts[-1]}'"), types[: proc.argument_count], strict=False)
+            call = f"{proc.source}({', '.join([f'{value}::{name}' for value, name in values])})"
+            yield f"SELECT {call}", texts[0], texts[:2][-1]
+    for _ in range(10 * CASES):
+        parts = [*random.choice(("1,2", "(1,2)", "(1),(2)", "[(1,2),(3,4)]", "()"))]
+        parts[random.randrange(len(parts))] = random.choice((*_FRAGMENTS, "", "1," * 100 + "1"))
+        yield "SELECT $1::cube", "".join(parts), ""
+
+
+@needs_icu
+@pytest.mark.long
+def test_cube_and_earthdistance(boreal: Server, contrib: Oracle) -> None:
+    assert_same_results(boreal.dsn, contrib.dsn, _cube_calls(), "CREATE EXTENSION earthdistance CASCADE")
+
+
+@needs_icu
+@pytest.mark.parametrize("mode", ["simple", pytest.param("extended", marks=soak)])
+def test_cube_script(boreal: Server, contrib: Oracle, mode: str) -> None:
+    assert not (found := differences(Path(__file__).with_name("cube.sql"), boreal.dsn, contrib.dsn, mode)), "\n".join(
+        found
+    )

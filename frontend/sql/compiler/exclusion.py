@@ -7,13 +7,14 @@ region) or fails at COMMIT with 40001, even if their rows would not have conflic
 
 A group is sorted by the remaining parts. If there is just one, and it is a range compared with && or a value compared
 with <>, then a group with any conflict has one between neighbors. The rows that were checked earlier do not conflict
-with each other, so it is enough to compare each new row with its two neighbors. Otherwise the whole group is read.
+with each other, so it is enough to compare each new row with its two neighbors. If the first of those parts is spatial, its
+neighborhood is searched (`frontend.sql.executor.spatial`). Otherwise the whole group is read.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from frontend.access.privileges import may_reveal_values
@@ -22,10 +23,12 @@ from frontend.evaluation.context import Context
 from frontend.sql.compiler.codegen import Binding, Module, row_bindings
 from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.deparse.stored_text import key_names
+from frontend.sql.executor.spatial import window_for
 from frontend.sql.plan import logical
 from frontend.transaction.transaction import EXCLUSIVE, Transaction
 from frontend.types.ranges import RANGE_TYPES
 from frontend.types.registry import type_by_oid
+from storage.catalog.objects import SPATIAL_CLASSES
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
@@ -36,6 +39,7 @@ Row = list[Any]
 Values = tuple[Any, ...]
 
 CHUNK_ENTRIES = 128
+_NOT_NULL = b"\x02"  # the first byte of an ascending key column that has a value
 
 
 class Exclusion:
@@ -56,6 +60,7 @@ class Exclusion:
         self._needs_only_neighbors = (
             ENABLED.exclusion_neighbors
             and len(others) < 2
+            and not any(part.operator_class in SPATIAL_CLASSES for part in self._index.key)
             and all(name == "<>" or (name == "&&" and form_of(kind) in RANGE_TYPES) for name, kind in others)
         )
         self._key_of, self._conflict = _compiled(target, bound)
@@ -80,15 +85,27 @@ class Exclusion:
         if locks:
             transaction.lock(group, EXCLUSIVE)
         own = self._entries_at + b"".join(encoded) + key[PREFIX_LENGTH:]
-        candidates = self._neighbor if self._needs_only_neighbors else self._row_keys
-        for low, high, reverse in ((group, own, True), (own, successor(group), False)):
-            for other in candidates(transaction.scan(low, high, reverse=reverse), key):
-                stored = transaction.get(other)  # None only in the damaged tables that `boreal verify` reads
-                theirs = None if stored is None else self._key_of(self._decode(stored), context)
-                if theirs is not None and self._conflict(values, theirs, context):
-                    transaction.find(other)  # Wait for a transaction that is changing the row.
-                    return other
+        for other in self._candidates(transaction, values, group, own, key):
+            stored = transaction.get(other)  # None only in the damaged tables that `boreal verify` reads
+            theirs = None if stored is None else self._key_of(self._decode(stored), context)
+            if theirs is not None and self._conflict(values, theirs, context):
+                transaction.find(other)  # Wait for a transaction that is changing the row.
+                return other
         return None
+
+    def _candidates(
+        self, transaction: Transaction, values: Values, group: bytes, own: bytes, key: bytes
+    ) -> Iterator[bytes]:
+        """Yield the keys of the rows in a group that may conflict with the row at `key`, whose entry is `own`."""
+        for place, _ in self._encoders[self._equal_count :][:1]:
+            kind = SPATIAL_CLASSES.get(self._index.key[place].operator_class or "")
+            if kind is not None and (window := window_for(kind, kind, values[place])) is not None:
+                suffixes = chain.from_iterable(window.suffixes(transaction, group + _NOT_NULL))
+                yield from filter(key.__ne__, map(self._rows_at.__add__, suffixes))
+                return
+        row_keys = self._neighbor if self._needs_only_neighbors else self._row_keys
+        for low, high, reverse in ((group, own, True), (own, successor(group), False)):
+            yield from row_keys(transaction.scan(low, high, reverse=reverse), key)
 
     def _neighbor(self, scan: Scan, key: bytes) -> Iterator[bytes]:
         return islice(self._row_keys(scan, key, chunk_entries=2), 1)
@@ -154,7 +171,7 @@ def _compiled(
             operator, {("case", 0): Binding(f"one[{place}]", False), ("case", 1): Binding(f"other[{place}]", False)}
         )
         for place, operator in enumerate(bound.operators)
-        if bound.index.operators[place] != "="
+        if bound.index.operators[place] != "=" or bound.index.key[place].operator_class in SPATIAL_CLASSES
     ]
     function.finish(" and ".join([f"({test})" for test in tests]) or "True")
     names = module.execute(f"exclusion constraint {bound.index.name}")

@@ -11,16 +11,17 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
+from frontend.builtin.registry import SCALARS
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.pushdown import WEIGHT, PushdownPlan
-from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_hints, spilling
+from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_hints, spatial, spilling
 from frontend.sql.executor.numeric_cache import stored_numbers
 from frontend.sql.executor.values import flattened
 from frontend.sql.functions import key_conversions
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import has_hash
-from frontend.sql.plan.physical import AccessPath, Bound, Conversion
+from frontend.sql.plan.physical import AccessPath, Bound, Conversion, DistanceOrder
 from frontend.sql.plan.walk import is_repeatable, references
 from frontend.types import oids
 from frontend.types.registry import hash_key
@@ -52,7 +53,7 @@ def _scan_path(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
     if path is not None and path.arms:
         _union_of_paths(reader, path, scope)
     elif path is not None and path.search:
-        _search(reader, path, scope)
+        (_by_distance if isinstance(path.search[-1], DistanceOrder) else _search)(reader, path, scope)
     elif path is None or path.full:
         _walk(reader, path, scope, None)
     elif has_list(path):
@@ -305,6 +306,46 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
             reader.decode_value(value)
             reader.emit(scope)
         proven.clear()
+        function.yield_point()
+
+
+def _by_distance(reader: _Reader, path: AccessPath, scope: Scope) -> None:
+    """Emit a loop over the rows of a spatial index in the order of their distance (`spatial.NearestSearch`)."""
+    function, module, pipe = reader.function, reader.module, reader.pipe
+    *windows, order = path.search
+    assert isinstance(order, DistanceOrder)
+    assert path.index is not None
+    pipe.row_goal = None
+    call = SCALARS[order.distance.signature].call
+    distance = call if order.distance.arguments[0] == order.key else lambda value, operand: call(operand, value)
+    start = partial(
+        spatial.NearestSearch,
+        _prefix(reader.table, path) + bytes([order.part]),
+        prefix(reader.table.storage, 0),
+        (order.key.type, order.operand.type),
+        (distance, order.operator),
+    )
+    overlapped = ", ".join([f"({item.operand.type}, {pipe.code(item.operand, scope)})" for item in windows])
+    arguments = f"{reader.reads}, {pipe.code(order.operand, scope)}, [{overlapped}]"
+    search, keys, value = (
+        function.local(f"{module.bind(start, 'nearest')}({arguments})", "search"),
+        *map(module.fresh, "cv"),
+    )
+
+    def measure(found: Scope) -> None:
+        function.line(f"{search}.measure({candidate.key}, {pipe.code(order.key, found)})")
+
+    def read(rows: _Reader) -> None:
+        with function.block(f"for {rows.key}, {value} in zip({keys}, {rows.reads}.get_each({keys}, {INDEX_CHUNK})):"):
+            function.line(f"if {value} is None: continue")
+            rows.decode_value(value)
+            rows.emit(scope)
+
+    candidate = _Reader(pipe, reader.node, references(order.key), measure)
+    with function.block(f"for {keys} in {search}.steps():"):
+        read(candidate)
+        function.line(f"{keys} = {search}.ready()")
+        read(reader)
         function.yield_point()
 
 

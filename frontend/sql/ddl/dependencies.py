@@ -344,6 +344,10 @@ class Removal:
                 yield from self._type_users(item.oid)
             case "function":
                 yield from users_of(self.catalog, item.part, written_name(self.catalog, proc_by_oid(item.part))[1])
+            case "extension":
+                for extension in self.catalog.extensions.values():
+                    if objects[item.oid].name in EXTENSIONS[extension.name].requires:
+                        yield DropTarget.of(extension)
             case "operator class":
                 for index, type_oid in self._classed_indexes(item.oid):
                     if type_oid == item.part:
@@ -522,6 +526,8 @@ class Removal:
                 return "an operator class of extension vector"
             if self.catalog.objects[item.oid].name == "btree_gist":
                 return f"operator class gist_{operator_class_name(item.part)} for access method gist"
+            if self.catalog.objects[item.oid].name == "cube":
+                return "operator class gist_cube_ops for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
         if item.kind == "function":
             proc = proc_by_oid(item.part)

@@ -70,8 +70,8 @@ from storage.catalog.objects import (
     CompositeType,
     Database,
     Extension,
-    ExtensionType,
     Index,
+    InstalledType,
     Publication,
     Role,
     Schema,
@@ -568,7 +568,7 @@ class CatalogDraft:
         found = {oid: item for oid, item in changes.items() if oid not in holders}
         for oid, holder in holders.items():
             made, extension = changes[oid], found.get(holder.oid, holder)
-            if isinstance(made, ExtensionType) and isinstance(extension, Extension):
+            if isinstance(made, InstalledType) and isinstance(extension, Extension):
                 types = tuple([made if one.oid == oid else one for one in extension.types])
                 found[holder.oid] = msgspec.structs.replace(extension, types=types)
         return found

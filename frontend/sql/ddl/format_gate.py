@@ -52,13 +52,12 @@ def uses_format(catalog: Catalog, record_format: int) -> bool:
 
 
 def _has_geometry(item: CatalogObject) -> bool:
-    """Check whether a record has a column, key or base type of the geometric types, which format 6 added."""
+    """Check whether a record is the extension cube or uses a geometric type. Format 6 added both."""
+    if isinstance(item, Extension):
+        return item.name in ("cube", "earthdistance")
     parts = [part for name in ("columns", "attributes", "key") for part in getattr(item, name, ())]
     types = [part.type for part in parts] + ([item.type] if isinstance(item, Domain) else [])
-    return any(
-        oid in oids.GEOMETRIC_TYPES or (is_known_type(oid) and element_type(oid) in oids.GEOMETRIC_TYPES)
-        for oid in types
-    )
+    return not oids.GEOMETRIC_TYPES.isdisjoint([element_type(oid) or oid for oid in types])
 
 
 def _needs_format_2(item: CatalogObject) -> bool:

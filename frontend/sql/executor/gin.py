@@ -9,15 +9,21 @@ items of a value. Items are byte strings, and no item is a prefix of another.
 A search reads the posting lists of all required items in round-robin order, one chunk at a time. The shortest list ends
 first and supplies the candidates. The other lists eliminate candidates for as long as that is cheaper than reading the
 rows. A frequent item therefore costs no more than a rare item in the same search.
+
+The GiST and SP-GiST indexes of geometric types are stored in the same way, with one item per value. The items that their
+conditions require are too many to list, so a `spatial.Window` stands for them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache, partial
 from hashlib import blake2b
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
+from frontend.sql.executor import spatial
 from frontend.sql.executor.key_ranges import INTEGER_RANGES
+from frontend.sql.executor.spatial import Reader
 from frontend.sql.text_search.matching import needs_only_lexemes, required_terms
 from frontend.types import oids
 from frontend.types.arrays import flatten
@@ -28,12 +34,13 @@ from frontend.types.registry import element_type
 from frontend.types.trigrams import pattern_trigrams, trigrams
 from frontend.types.tsquery import tree_of
 from frontend.types.tsvector import lexemes
-from storage.catalog.objects import Index
-from storage.catalog.type_oids import HSTORE, form_of
+from storage.catalog.objects import SPATIAL_CLASSES, Index
+from storage.catalog.type_oids import CUBE, HSTORE, form_of
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
+from storage.store import Scan
 
 Items = set[bytes]
-Groups = list[Items] | None
+Groups = list[Items] | spatial.Window | None
 """The items that a condition requires: a matching row has at least one item of each group. None means that any row may
 match.
 """
@@ -56,11 +63,13 @@ class OperatorClass(NamedTuple):
         wants: For each operator, a function from the other operand to a list of item sets. A matching row has at least
             one item of each set. A result of None means that any row may match.
         decides: Checks whether, for this other operand, every row that has an item of each set does match.
+        null_item: The item of NULL, which otherwise has no entry.
     """
 
     items: Callable[[Any], Items]
     wants: dict[str, Callable[[Any], Groups]]
     decides: Callable[[Any], bool] | None = None
+    null_item: bytes = b""
 
 
 class Complete(list[bytes]):
@@ -218,9 +227,29 @@ def _value_class(type_oid: int) -> OperatorClass:
     return OperatorClass(lambda value: {encode(value)}, {"=": equal})
 
 
+def with_operand(operator: str, type_oid: int) -> str:
+    """Return the key in `OperatorClass.wants` of an operator whose other operand can have several types."""
+    return f"{operator} {type_oid}"
+
+
+@cache
+def _spatial_class(type_oid: int) -> OperatorClass:
+    """Return the operator class of a spatial type. Each of its operators implies that bounding boxes overlap."""
+    curve = spatial.Curve(type_oid)
+    operators = ("&&", "@>", "<@", "=" if form_of(type_oid) == CUBE else "~=")
+    wants: dict[str, Callable[[Any], Groups]] = {
+        with_operand(operator, operand): partial(spatial.window_for, type_oid, operand)
+        for operator in operators
+        for operand in spatial.TYPES
+    }
+    return OperatorClass(lambda value: {curve.key(value)}, wants, null_item=spatial.NULL_KEY)
+
+
 def operator_class(name: str | None, type_oid: int) -> OperatorClass:
     """Return the operator class `name` for values of type `type_oid`; None selects the type's default."""
     element = element_type(type_oid)
+    if name in SPATIAL_CLASSES:
+        return _spatial_class(SPATIAL_CLASSES[name])
     if name in ("gin_trgm_ops", "gist_trgm_ops"):
         return _TRIGRAMS
     if type_oid == oids.JSONB:
@@ -241,32 +270,20 @@ def index_classes(index: Index) -> list[OperatorClass]:
 
 
 def entry_maker(storage: int, index_id: int, classes: Sequence[OperatorClass]) -> Callable[..., Items]:
-    """Return a function from an index's key values to the row's entry keys, without the row key suffix.
-
-    A NULL value has no entries.
-    """
+    """Return a function from an index's key values to the row's entry keys, without the row key suffix."""
     start = prefix(storage, index_id)
-    parts = [(start + bytes([place]), one.items) for place, one in enumerate(classes)]
+    parts = [
+        (start + bytes([place]), one.items, [one.null_item] * bool(one.null_item)) for place, one in enumerate(classes)
+    ]
 
     def entries(*values: Any) -> Items:
         return {
             base + item
-            for (base, items), value in zip(parts, values, strict=True)
-            if value is not None
-            for item in items(value)
+            for (base, items, of_null), value in zip(parts, values, strict=True)
+            for item in (of_null if value is None else items(value))
         }
 
     return entries
-
-
-class Scan(Protocol):
-    done: bool
-
-    def fetch(self, count: int) -> list[tuple[bytes, bytes]]: ...
-
-
-class Reader(Protocol):
-    def scan(self, low: bytes, high: bytes) -> Scan: ...
 
 
 class Search:
@@ -292,12 +309,15 @@ class Search:
 
     def __call__(self, reader: Reader, operands: Sequence[Any]) -> Iterator[list[bytes]]:
         """Yield the row key suffixes of the candidates in chunks. Empty chunks serve as yield points."""
-        lists: list[_List] = []
+        lists: list[_List | _WindowList] = []
         for (part, want), operand in zip(self._wants, operands, strict=True):
             if operand is None:
                 return  # The operators are strict.
             base = self._start + bytes([part])
-            lists += [_List(reader, [base + item for item in group]) for group in want(operand) or ()]
+            if isinstance(groups := want(operand), spatial.Window):
+                lists.append(_WindowList(groups.suffixes(reader, base)))
+            else:
+                lists += [_List(reader, [base + item for item in group]) for group in groups or ()]
         if not lists:
             yield from self._everything(reader)
             return
@@ -351,3 +371,18 @@ class _List:
         if self._scan.done:
             self._scan = None
             self.done = not self._waiting
+
+
+class _WindowList:
+    """The entries in a window of a spatial index, as far as they have been read."""
+
+    def __init__(self, chunks: Iterator[list[bytes]]) -> None:
+        self.found: set[bytes] = set()
+        self._chunks = chunks
+        self.done = False
+
+    def read(self) -> None:
+        """Read the next chunk of entries into `found`."""
+        chunk = next(self._chunks, None)
+        self.found.update(chunk or ())
+        self.done = chunk is None

@@ -13,11 +13,12 @@ from typing import Any
 
 from frontend.builtin.registry import with_types
 from frontend.evaluation.context import Context
+from frontend.sql.executor.spatial import Curve
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.collators import collator_of, equality_key, same_order
 from frontend.types.registry import hash_key
-from storage.catalog.objects import Constraint, KeyPart, Locale, Table
+from storage.catalog.objects import SPATIAL_CLASSES, Constraint, KeyPart, Locale, Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import KeyColumn
 
@@ -47,6 +48,8 @@ def row_key_columns(table: Table, count: int | None = None) -> list[KeyColumn]:
 
 def part_column(type_oid: int, part: KeyPart) -> KeyColumn:
     """Return the encoding of one part of an index key, whose values have the given type."""
+    if part.operator_class in SPATIAL_CLASSES:
+        return KeyColumn(type_oid, collator=Curve(SPATIAL_CLASSES[part.operator_class]))
     return KeyColumn(type_oid, True, part.descending, part.nulls_first, collator_of(part.locale))
 
 

@@ -17,6 +17,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
     ColumnarScan,
+    DistanceOrder,
     HashJoin,
     HashLookup,
     NestedLoop,
@@ -413,7 +414,8 @@ class PlanDescriber:
         found["Alias"] = plan.alias or plan.table.name
         if not isinstance(path, AccessPath) or (path.full and path.index is None and not path.reverse):
             return found
-        if path.search or path.arms:
+        order = next((item for item in path.search if isinstance(item, DistanceOrder)), None)
+        if (path.search or path.arms) and order is None:
             condition = self._all_of(plan, path.conditions)
             plans = [self._bitmap(plan, path)]
             return found | {"Node Type": "Bitmap Heap Scan", "Recheck Cond": condition, "Plans": plans}
@@ -422,6 +424,8 @@ class PlanDescriber:
         found["Index Name"] = path.index.name if path.index is not None else self._primary_name(plan)
         if path.conditions:
             found["Index Cond"] = self._all_of(plan, path.conditions)
+        if order is not None:
+            found["Order By"] = self._all_of(plan, [order.distance])
         return found
 
     def _pushdown(self, plan: logical.Scan) -> Node:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Literal
 
-from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort, Window
+from frontend.sql.plan.logical import Aggregate, Call, Expression, Plan, Scan, Sort, Window
 from frontend.sql.plan.nodes import NOT_EVALUATED, plan_node
 from frontend.sql.plan.walk import expressions_of
 
@@ -46,6 +46,17 @@ class InvertedCondition:
     part: int
     operator: str
     operand: Expression
+
+
+@plan_node
+class DistanceOrder(InvertedCondition):
+    """The last item of a search in a spatial index that returns its rows ordered by `distance`.
+
+    `key` is the indexed expression. It and `operand` are the arguments of `distance`.
+    """
+
+    key: Expression = field(metadata=NOT_EVALUATED)
+    distance: Call = field(metadata=NOT_EVALUATED)
 
 
 @plan_node

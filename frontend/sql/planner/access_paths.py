@@ -23,7 +23,7 @@ from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import as_key, is_key
 from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
-from frontend.sql.executor.gin import operator_class
+from frontend.sql.executor.gin import operator_class, with_operand
 from frontend.sql.executor.key_types import is_key_compatible, part_column, row_key_columns
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
@@ -38,7 +38,7 @@ from frontend.types import oids
 from frontend.types.collators import Collator, same_order
 from frontend.types.pg_type import pg_type_rows
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Index, Table
+from storage.catalog.objects import SPATIAL_CLASSES, Index, Table
 from storage.encoding.keys import KeyColumn, is_indexable
 from storage.optimizations import ENABLED
 
@@ -148,6 +148,13 @@ def stripped(expression: logical.Expression) -> logical.Expression:
         if not (strings or wider):
             break
         expression = operand
+    return expression
+
+
+def relabeled(expression: logical.Expression) -> logical.Expression:
+    """Strip casts that do not change the value, such as that from a domain to its base type."""
+    while isinstance(expression, logical.Cast) and expression.path.method == "binary":
+        expression = expression.operand
     return expression
 
 
@@ -321,7 +328,7 @@ def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | 
     )
 
 
-def _independent(expression: object, own: frozenset[int]) -> bool:
+def is_independent(expression: object, own: frozenset[int]) -> bool:
     """Check whether a value can be computed before the scan.
 
     It must not be volatile or refer to the scan's columns (`own`), even in a subquery.
@@ -343,14 +350,14 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
         if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
             return None
         kind = condition.items[0].type
-        if not all(_independent(item, own) and is_key_compatible(kind, item.type) for item in condition.items):
+        if not all(is_independent(item, own) and is_key_compatible(kind, item.type) for item in condition.items):
             return None
         return _typed(_Match("in", None, condition, items=condition.items), key, kind)
     if isinstance(condition, logical.Quantified) and not condition.all:
         if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
             return None
         assert isinstance(condition.comparison, logical.Call)
-        if not _independent(condition.array, own):
+        if not is_independent(condition.array, own):
             return None
         return _typed(_Match("any", condition.array, condition), key, condition.comparison.arguments[1].type)
     if isinstance(condition, logical.RowComparison):
@@ -376,10 +383,10 @@ def _match_row(condition: logical.RowComparison, key: logical.Expression, own: f
     operator, columns, values = condition.operator[0] + "=", condition.left, condition.right
     if stripped(values[0]) == key:
         operator, columns, values = COMMUTED[operator], values, columns
-    if stripped(columns[0]) != key or not _independent(values[0], own) or not hashable(key.type):
+    if stripped(columns[0]) != key or not is_independent(values[0], own) or not hashable(key.type):
         return None
     following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()
-    if ENABLED.compound_bounds and is_key_compatible(key.type, values[0].type) and _independent(values, own):
+    if ENABLED.compound_bounds and is_key_compatible(key.type, values[0].type) and is_independent(values, own):
         following = tuple(zip(columns[1:], values[1:], strict=True))
     return _typed(_Match(operator, values[0], condition, exact=False, following=following), key, values[0].type)
 
@@ -406,15 +413,15 @@ def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset
     ):
         if operator == "~~" and isinstance(right, logical.Constant) and right.value and "\\" not in right.value:
             return _match_like(condition, key, right.value)
-        if key.type in _STRINGS and right.type == oids.TEXT and _independent(right, own) and ENABLED.converted_keys:
+        if key.type in _STRINGS and right.type == oids.TEXT and is_independent(right, own) and ENABLED.converted_keys:
             return _Match("pattern", right, condition, exact=False, convert=OF_PATTERNS[operator])
-    if operator == "<>" and key.type == oids.BOOL and left == key and _independent(right, own):
+    if operator == "<>" and key.type == oids.BOOL and left == key and is_independent(right, own):
         return _Match("=", logical.Not(type=oids.BOOL, operand=right), condition)
     if operator not in COMMUTED:
         return None
-    if stripped(left) == key and _independent(right, own):
+    if stripped(left) == key and is_independent(right, own):
         value = right
-    elif stripped(right) == key and _independent(left, own):
+    elif stripped(right) == key and is_independent(left, own):
         value, operator = left, COMMUTED[operator]
     else:
         return None
@@ -454,7 +461,7 @@ def candidates(
                 found.append(candidate)
     for shape in shares.shapes(scan, inverted=True):
         if implies_index_predicate(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
-            found.append(_search(shape, conditions, own, table_rows))
+            found.append(inverted_search(shape, conditions, own, table_rows))
     for condition in conditions:
         if _is_or(condition) and ENABLED.or_scans:
             found.append(_either(scan, condition, conditions, table_rows, shares))
@@ -555,10 +562,10 @@ def _either(
     return Candidate(path, cost + rows * ROW_COST, ())
 
 
-_GIN_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%", "@@": "@@", "@@@": "@@@"}
+_GIN_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%", "@@": "@@", "@@@": "@@@", "~=": "~="}
 
 
-def _search(
+def inverted_search(
     shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], table_rows: float
 ) -> Candidate | None:
     """Build a GIN index path from all conditions that the index supports, or return None.
@@ -580,11 +587,15 @@ def _search(
                 continue  # The entries are computed without regard to the collation.
             left, right = condition.arguments
             operator = condition.operator
+            if key.operator_class in SPATIAL_CLASSES:
+                left, right = [relabeled(each) if relabeled(each) == expression else each for each in (left, right)]
             if stripped(left) != expression:
                 left, right, operator = right, left, _GIN_COMMUTED.get(operator, "")
             if operator == "=" and not is_key_compatible(expression.type, right.type):
                 continue
-            if operator in known and stripped(left) == expression and _independent(right, own):
+            if operator not in known:
+                operator = with_operand(operator, right.type)
+            if operator in known and stripped(left) == expression and is_independent(right, own):
                 found.append(InvertedCondition(part=part, operator=operator, operand=right))
                 used.append(condition)
     if not found:
@@ -784,11 +795,11 @@ def _match_name(condition: logical.Expression, key: logical.Expression, own: fro
     if key.type != oids.NAME:
         return None
     if isinstance(condition, logical.Quantified) and not condition.all and is_key(condition.operand):
-        if getattr(condition.comparison, "signature", "") in _NAME_EQUALITIES and _independent(condition.array, own):
+        if getattr(condition.comparison, "signature", "") in _NAME_EQUALITIES and is_independent(condition.array, own):
             return _Match("any", condition.array, condition)
     elif isinstance(condition, logical.Call) and condition.signature in _NAME_EQUALITIES:
         for operand, value in (condition.arguments, condition.arguments[::-1]):
-            if is_key(operand) and _independent(value, own):
+            if is_key(operand) and is_independent(value, own):
                 return _Match("=", value, condition)
     elif isinstance(condition, logical.Call) and condition.signature.startswith("nameregexeq("):
         operand, pattern = condition.arguments

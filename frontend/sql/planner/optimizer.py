@@ -65,6 +65,7 @@ from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.partitions import expanded
 from frontend.sql.planner.probes import Probes
 from frontend.sql.planner.rewrite import push, rewrite
+from frontend.sql.planner.spatial_order import paths_by_distance
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
@@ -104,11 +105,11 @@ def plan(
     planner.learn(rewritten)
     if probes is not None:
         rewritten = match_index_expressions(rewritten, planner.index_expressions(), probes)
+    planner.hides_rows = hides_rows = any(item.security for item in walk.find(statement.plan, logical.Filter))
     physical = planner.physical(rewritten)
     finished = with_one_time_filters(physical) if planner.has_one_time_filter and ENABLED.one_time_filters else physical
     if optimizations.check_plans:
         invariants.check(statement.plan, finished)
-    hides_rows = any(item.security for item in walk.find(statement.plan, logical.Filter))
     return replace(statement, plan=finished, cost=planner.cost(physical).total, hides_rows=hides_rows)
 
 
@@ -173,6 +174,9 @@ def _is_present(expression: logical.Expression) -> logical.NullTest:
 
 class Planner(JoinPlanner):
     """The planner for one statement."""
+
+    hides_rows = True
+    """Whether the statement has a security barrier."""
 
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         super().__init__(catalog, statistics, probes)
@@ -690,8 +694,15 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
+        plans = [
+            self.with_path(scan, conditions, item.path, item.answered)
+            for item in (
+                paths_by_distance(scan, conditions, keys[0], rows, self, hides_rows=self.hides_rows)
+                if len(keys) == 1
+                else ()
+            )
+        ]
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
-        plans = []
         own = produced_columns(scan)
         for shape in self.shapes(scan):
             if not implies_index_predicate(shape, conditions, own, self):

@@ -88,7 +88,8 @@ def _pg_available_extensions(context: Context) -> Iterator[Row]:
 def _pg_available_extension_versions(context: Context) -> Iterator[Row]:
     for fact in EXTENSIONS.values():
         installed = _installed(context, fact.name) == fact.release
-        yield (fact.name, fact.release, installed, True, True, fact.relocatable, fact.schema, None, fact.comment)
+        requires = list(fact.requires) or None
+        yield (fact.name, fact.release, installed, True, True, fact.relocatable, fact.schema, requires, fact.comment)
 
 
 def extension_members(context: Context) -> Iterator[Row]:
@@ -108,5 +109,7 @@ def extension_members(context: Context) -> Iterator[Row]:
     for extension in context.catalog.extensions.values():
         for _, type_oid in EXTENSIONS[extension.name].types:
             yield (TYPE_OID, type_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+        for name in EXTENSIONS[extension.name].requires:
+            yield (EXTENSION_OID, extension.oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "n")
         for relation_oid in extension.relations:
             yield (CLASS_OID, relation_oid, 0, EXTENSION_OID, extension.oid, 0, "e")

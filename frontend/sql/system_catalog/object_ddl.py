@@ -335,8 +335,8 @@ def key_definition(context: Context, table: Table, part: KeyPart, *, readable: b
     text = _key_text(context, table, part, readable=readable)
     if part.collation:
         text += f" COLLATE {written_collation(context.catalog, part.collation, context.search_path)}"
-    if part.operator_class:
-        text += f" {_operator_class_text(context, part.operator_class)}"
+    if part.written_class:
+        text += f" {_operator_class_text(context, part.written_class)}"
     if part.descending:
         text += " DESC"
         if not part.nulls_first:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from frontend.access.privileges import builtin_access
 from frontend.builtin import catalog_rows
-from frontend.builtin.extensions import EXTENSIONS, VECTOR_CLASSES, VECTOR_METHODS
+from frontend.builtin.extensions import CUBE_CLASSES, EXTENSIONS, VECTOR_CLASSES, VECTOR_METHODS
 from frontend.builtin.procs import operator_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -29,6 +29,7 @@ from frontend.types.registry import LIKE_BUILT_IN, is_known_type
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
+    SPATIAL_CLASSES,
     SYS_SCHEMA_OID,
     TRAITS,
     AnyView,
@@ -50,7 +51,7 @@ from storage.catalog.objects import (
 )
 from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.references import written_text
-from storage.catalog.type_oids import element_of, form_of, holds_labels
+from storage.catalog.type_oids import CUBE, CUBE_OID, element_of, form_of, holds_labels
 
 CLASS_OID = 1259
 CONSTRAINT_OID = 2606
@@ -371,6 +372,8 @@ def default_operator_class(type_oid: int, method: str = "btree") -> int:
     """Return the OID of the type's default operator class for `method`, or 0 (GetDefaultOpClass)."""
     by_type, _ = _operator_classes(method)
     form = form_of(type_oid)
+    if form == CUBE:
+        return dict(CUBE_CLASSES.values()).get(method, 0)
     form = LIKE_BUILT_IN.get(form, form)
     if not holds_labels(type_oid) and is_known_type(form):
         type_oid = form
@@ -386,17 +389,25 @@ def operator_class_name(type_oid: int) -> str:
     return next(name for name, oid in _operator_classes("btree")[1].items() if oid == wanted)
 
 
+def operator_class_oids(method: str) -> dict[str, int]:
+    """Return the OIDs of the operator classes of an access method by name, with those of pg_trgm and cube."""
+    added = {name: oid for name, (own, oid) in (TRIGRAM_CLASSES | CUBE_CLASSES).items() if own == method}
+    return _operator_classes(method)[1] | added
+
+
 def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
     """Return the OID of an index key column's operator class."""
     if method in VECTOR_METHODS:
         return VECTOR_CLASSES[method, part.operator_class or "vector_l2_ops"]
     if part.operator_class:
-        return _operator_classes(method)[1].get(part.operator_class) or TRIGRAM_CLASSES[part.operator_class][1]
+        return operator_class_oids(method)[part.operator_class]
     return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
 
 
 def operator_family_name(part: KeyPart, method: str) -> str:
-    """Return the name of the family of an index key column's operator class, which must be a built-in one."""
+    """Return the name of the family of an index key column's operator class, which must be built in or cube's."""
+    if form_of(part.type) == CUBE:
+        return part.operator_class or "cube_ops"
     family = next(
         row[5] for row in catalog_rows.builtin_rows("pg_opclass") if row[0] == operator_class_oid(part, method)
     )
@@ -413,6 +424,12 @@ def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Ro
         place = extension.schema, extension.owner
         for name, (method, oid) in TRIGRAM_CLASSES.items():
             yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, 25, False, 23)
+    if (extension := catalog.extensions.get("cube")) is not None:
+        for name, (method, oid) in CUBE_CLASSES.items():
+            yield (
+                extension,
+                (oid, ACCESS_METHODS[method], name, extension.schema, extension.owner, oid, CUBE_OID, True, 0),
+            )
     if (extension := catalog.extensions.get("vector")) is not None:
         types = dict(EXTENSIONS["vector"].types, bit=1560)
         for (method, name), oid in VECTOR_CLASSES.items():
@@ -492,7 +509,9 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
 def _operator(name: str, part: KeyPart) -> int:
     """Return the OID of the built-in operator that compares two values of a key part, or 0 if there is none."""
     classes = {row[0]: row[6] for row in catalog_rows.builtin_rows("pg_opclass")}
-    operand = classes.get(default_operator_class(part.type), part.type)
+    operand = SPATIAL_CLASSES.get(part.operator_class or "") or classes.get(
+        default_operator_class(part.type), part.type
+    )
     operator = operator_named(name, operand, operand)
     return 0 if operator is None else operator.oid
 

@@ -12,18 +12,20 @@ from collections.abc import Generator, Sequence
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
+from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps, as_generator, executes
 from frontend.sql.ddl.grants import privileges
 from frontend.sql.ddl.kinds import RecordKind, implements
 from frontend.sql.ddl.tables import views
-from frontend.sql.ddl.types import user_types
+from frontend.sql.ddl.types import domains, user_types
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from frontend.sql.system_catalog.initial_objects import PLPGSQL
-from storage.catalog.objects import Extension, ExtensionType, View
+from storage.catalog.objects import Extension, ExtensionDomain, ExtensionType, InstalledType, View
 
 
 @executes(ast.CreateExtension)
@@ -46,6 +48,14 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
     _check_release(node.name, node.release)
     schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     denied = f'permission denied to create extension "{node.name}"'
+    for required in fact.requires:
+        if required not in environment.draft.catalog.extensions:
+            if not node.cascade:
+                hint = "Use CREATE EXTENSION ... CASCADE to install required extensions too."
+                raise SqlError("42704", f'required extension "{required}" is not installed', hint=hint)
+            context.notice("00000", f'installing required extension "{required}"')
+            yield from create_extension(environment, ast.CreateExtension(required, node.schema, cascade=True))
+        environment.draft.rely_on(environment.draft.catalog.extensions[required].oid)
     if fact.views and not context.principal.is_superuser:  # Their owner could redefine them for all readers.
         raise SqlError("42501", denied, hint="Must be superuser to create this extension.")
     if "C" not in context.principal.database_privileges():
@@ -63,7 +73,9 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
         database=catalog.database_oid,
         types=tuple(
             [
-                ExtensionType(oid=oid, name=name, owner=owner, schema=schema.oid, extension=node.name)
+                _installed_type(
+                    environment, ExtensionType(oid=oid, name=name, owner=owner, schema=schema.oid, extension=node.name)
+                )
                 for name, oid in fact.types
             ]
         ),
@@ -73,6 +85,20 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
         relations = yield from _create_views(environment, schema.name, fact.views)
         environment.draft.put(msgspec.structs.replace(extension, relations=relations))
     return "CREATE EXTENSION"
+
+
+def _installed_type(environment: DdlEnvironment, made: ExtensionType) -> InstalledType:
+    """Return the record of an extension's type, which becomes that of a domain if the extension defines it as one."""
+    fact, catalog = EXTENSIONS[made.extension], environment.draft.catalog
+    definition = dict(fact.domains).get(made.name)
+    if definition is None:
+        return made
+    schemas = {name: quote_identifier(schema_of(catalog, name)) for name in fact.requires}
+    node = parse(f"CREATE DOMAIN {made.name} AS {definition.format_map(schemas)}")[0].statement
+    assert isinstance(node, ast.CreateDomain)
+    domain = ExtensionDomain(**msgspec.structs.asdict(made), type=Types(catalog).resolve(node.type, ())[0])
+    checks = domains.with_constraints(environment, domain, node.constraints).constraints
+    return msgspec.structs.replace(domain, constraints=checks)
 
 
 def _create_views(

@@ -31,7 +31,7 @@ from storage.catalog.objects import (
     CatalogObject,
     Database,
     Extension,
-    ExtensionType,
+    InstalledType,
     Publication,
     Role,
     Schema,
@@ -84,7 +84,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
     items = [
         msgspec.structs.replace(item, types=_types_of(source, item)) if isinstance(item, Extension) else item
         for item in source.objects.values()
-        if not isinstance(item, Role | Database | ExtensionType)
+        if not isinstance(item, Role | Database | InstalledType)
     ]
     numbers = _new_numbers(draft, [*items, *database.default_acls])
     draft.put(
@@ -116,9 +116,9 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
             environment.transaction.put(key, value, INSERT)
 
 
-def _types_of(source: Catalog, extension: Extension) -> tuple[ExtensionType, ...]:
+def _types_of(source: Catalog, extension: Extension) -> tuple[InstalledType, ...]:
     return tuple(
-        [made for made in source.types if isinstance(made, ExtensionType) and made.extension == extension.name]
+        [made for made in source.types if isinstance(made, InstalledType) and made.extension == extension.name]
     )
 
 
@@ -130,7 +130,7 @@ def _new_numbers(draft: CatalogDraft, items: list[Any]) -> dict[int, int]:
     numbers = {oid: draft.new_oid() for oid in sorted(found) if not type_oids.is_user_type(oid)}
     types = {type_oids.element_of(oid) or oid for oid in found if type_oids.is_user_type(oid)}
     for oid in sorted(types, key=type_oids.number_of):
-        if not type_oids.number_of(oid):
+        if not 0 < type_oids.number_of(oid) <= type_oids.NUMBER_MAX:
             continue  # An extension's type has the same OID in every database.
         numbers[oid] = draft.new_type_oid(oid)
         if (array := type_oids.array_of(oid)) != 0:

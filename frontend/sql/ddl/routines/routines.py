@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import variadic_element
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, definitions, parse_boolean
@@ -41,6 +42,7 @@ _FAMILIES = (
 """The polymorphic types that are resolved together. The first two of each can be inferred only from each other."""
 
 _OTHER_LANGUAGES = ("c", "internal", "plperl", "plperlu", "plpython3u", "pltcl", "pltclu")
+_UNACCENT_DICT = (["$libdir/unaccent", "unaccent_dict"], ["unaccent", "unaccent_dict"])
 _FLAGS = {"strict": "is_strict", "security": "is_security_definer", "leakproof": "is_leakproof"}
 _PARALLEL: dict[str, Literal["s", "r", "u"]] = {"safe": "s", "restricted": "r", "unsafe": "u"}
 
@@ -66,11 +68,13 @@ def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
     language = str(options.pop("language", "") or ("sql" if node.standard_body else "")).lower()
     if not language:
         raise invalid("no language specified")
-    if language != "sql" and language != "plpgsql":
+    body = options.pop("as", None)
+    if language != "sql" and language != "plpgsql" and not (language == "c" and body in _UNACCENT_DICT):
         raise language_error(language)
     parameters = parameters_of(environment, node.parameters, node.kind)
     result, returns_set = _result(environment, node, parameters)
-    body = options.pop("as", None)
+    if language == "c":
+        language, body = "sql", _unaccent_body(environment, schema.name, parameters)
     if (body is None) == (node.standard_body is None):
         raise invalid("no function body specified" if body is None else "duplicate function body specified")
     if isinstance(body, list):
@@ -94,6 +98,16 @@ def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
     _check_types(Types(environment.draft.catalog), routine)
     _check_body(environment, routine, node.body_position)
     return f"CREATE {node.kind.upper()}"
+
+
+def _unaccent_body(environment: DdlEnvironment, schema: str, parameters: Sequence[Parameter]) -> str:
+    """Return an SQL body that does what the C function of unaccent does. Applications declare that as IMMUTABLE."""
+    if not environment.context.principal.is_superuser:
+        raise SqlError("42501", "permission denied for language c")
+    if len(parameters) > 1:
+        return "SELECT COALESCE((pg_catalog.ts_lexize($1, $2))[1], $2)"
+    dictionary = quote_literal(f"{quote_identifier(schema)}.unaccent")
+    return f"SELECT COALESCE((pg_catalog.ts_lexize({dictionary}, $1))[1], $1)"
 
 
 def _options(clauses: ast.RoutineOptions, *, is_procedure: bool) -> dict[str, Any]:

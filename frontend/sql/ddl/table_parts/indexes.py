@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
-from frontend.builtin.extensions import EXTENSIONS, VECTOR_METHODS
+from frontend.builtin.extensions import CUBE_CLASSES, EXTENSIONS, VECTOR_METHODS
 from frontend.builtin.lookup import index_calls_routine
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
@@ -35,13 +35,14 @@ from frontend.sql.system_catalog.relations import (
     TRIGRAM_CLASSES,
     default_operator_class,
     needs_btree_class,
+    operator_class_oids,
     operator_family_name,
 )
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
-from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
-from storage.catalog.type_oids import LQUERY_OID, LTREE, form_of
+from storage.catalog.objects import SPATIAL_CLASSES, Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
+from storage.catalog.type_oids import CUBE, CUBE_OID, LQUERY_OID, LTREE, form_of
 from storage.encoding import keys
 
 KEY_COLUMNS_MAX = 32
@@ -126,17 +127,20 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
             else []
         )
         shown = f"{name}({','.join(types)})"
-        if name not in ("=", "<>", "&&", "-|-"):
+        if name not in ("=", "<>", "&&", "-|-", "~=", "?#", "?-", "?|"):
             detail = "Only commutative operators can be used in exclusion constraints."
             raise SqlError("42809", f"operator {shown} is not commutative", detail=detail)
         is_range = bool(default_operator_class(part.type, "gist"))
-        if name != "=" and (index.method in ("btree", "hash") or (is_range and name == "<>")):
+        is_member = name == "=" or not (index.method in ("btree", "hash") or (is_range and name == "<>"))
+        if (spatial_type := SPATIAL_CLASSES.get(part.operator_class or "")) is not None:
+            is_member = name in ("&&", "=" if spatial_type == CUBE_OID else "~=")
+        if not is_member:
             raise SqlError(
                 "42809",
                 f'operator {shown} is not a member of operator family "{operator_family_name(part, index.method)}"',
                 detail="The exclusion operator must be related to the index operator class for the constraint.",
             )
-        if not keys.is_indexable(part.type) or part.operator_class in TRIGRAM_CLASSES:
+        if not (spatial_type or keys.is_indexable(part.type)) or part.operator_class in TRIGRAM_CLASSES:
             raise unsupported(f"an exclusion constraint with operator {shown}")
 
 
@@ -213,8 +217,13 @@ def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
     """Choose how to store an index whose access method Boreal does not implement itself.
 
     A B-tree answers the comparisons that BRIN, and GiST on scalar types, are used for. An inverted index answers
-    pattern searches. Nothing speeds up the search for overlapping ranges or networks, so such an index has no entries.
+    pattern searches and spatial searches. Nothing speeds up the search for overlapping ranges or networks, so such an
+    index has no entries.
     """
+    others = [part for part in parts if part.operator_class not in SPATIAL_CLASSES]
+    if len(others) < len(parts):
+        has_items = all(keys.is_indexable(part.type) or form_of(part.type) == oids.TSVECTOR for part in others)
+        return "inverted" if has_items else "none"
     if method not in ("gist", "spgist"):
         return "none" if method in VECTOR_METHODS else ""
     if all(part.operator_class == "gist_trgm_ops" or form_of(part.type) == oids.TSVECTOR for part in parts):
@@ -252,7 +261,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
         element = ast.IndexElement(
             name=after.columns[part.number - 1].name if part.expression is None else None,
             expression=None if part.expression is None else tree_of(part.expression),
-            opclass=[part.operator_class] if part.operator_class else [],
+            opclass=[part.written_class] if part.written_class else [],
             descending=part.descending,
             nulls_first=part.nulls_first,
         )
@@ -364,7 +373,7 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         has_extended_class = method == "gist"
     if method in VECTOR_METHODS:
         operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
-    else:
+    elif (operator_class := _spatial_class(element, types, type_oid, method, extensions)) is None:
         if not element.opclass or not keys.is_indexable(type_oid):
             _check_indexable(types, type_oid, "btree" if has_extended_class else method)
         operator_class = _operator_class(element, type_oid, types, method, extensions)
@@ -382,6 +391,21 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         collation=collation if written and collation != own else 0,
         locale=_key_locale(environment, element, method, collation, type_oid),
     )
+
+
+def _spatial_class(
+    element: ast.IndexElement, types: Types, type_oid: int, method: IndexMethod, extensions: Collection[str]
+) -> str | None:
+    """Return the name of the element's operator class if it is one of `SPATIAL_CLASSES`, and otherwise None."""
+    base = types.base(type_oid)[0]
+    if (
+        base not in SPATIAL_CLASSES.values()
+        or method == "btree"
+        or not (default := default_operator_class(base, method))
+    ):
+        return None
+    names = operator_class_oids(method)
+    return _operator_class(element, base, types, method, extensions) or next(n for n in names if names[n] == default)
 
 
 def _key_locale(
@@ -428,6 +452,10 @@ def _operator_class(
         if not is_binary_coercible(type_oid, oids.TEXT):
             raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')
         return name
+    if name in CUBE_CLASSES and CUBE_CLASSES[name][0] == method and "cube" in extensions:
+        if form_of(type_oid) != CUBE:
+            raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')
+        return None
     for row in system_facts.builtin_rows("pg_opclass"):
         _, method_oid, class_name, _, _, _, input_type, is_default, _ = row
         if method_oid != ACCESS_METHODS[method] or class_name != name:

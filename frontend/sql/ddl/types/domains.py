@@ -63,11 +63,12 @@ def create_domain(environment: DdlEnvironment, node: ast.CreateDomain) -> Steps:
     )
     draft.put(domain)
     draft.rely_on(schema.oid, type_oids.element_of(base) or base)
-    draft.put(_with_constraints(environment, domain, node.constraints))
+    draft.put(with_constraints(environment, domain, node.constraints))
     return "CREATE DOMAIN"
 
 
-def _with_constraints(environment: DdlEnvironment, domain: Domain, constraints: list[ast.Constraint]) -> Domain:
+def with_constraints(environment: DdlEnvironment, domain: Domain, constraints: list[ast.Constraint]) -> Domain:
+    """Return the domain with the constraints and the default of CREATE DOMAIN."""
     nullable = None
     has_default = False
     for constraint in constraints:

@@ -24,7 +24,7 @@ from storage.catalog.objects import (
     Domain,
     EnumLabel,
     EnumType,
-    ExtensionType,
+    InstalledType,
     Schema,
     Table,
     UserMultirange,
@@ -69,7 +69,7 @@ def require_type(environment: DdlEnvironment, parts: list[str], kind: str = "typ
 
 
 def _refuse_member(found: UserType, verb: str) -> None:
-    if isinstance(found, ExtensionType):
+    if isinstance(found, InstalledType):
         raise names.required_by(f"type {found.name}", f"extension {found.extension}", verb)
 
 
