@@ -281,6 +281,12 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "implied_predicates": sql("range within a partial index", "SELECT id FROM article WHERE score > 995"),
     "inverted_index_scans": sql("articles with a tag", "SELECT id FROM article WHERE tags @> ARRAY[{category}::int]"),
+    "distance_scans": sql(
+        "nearest 10 of 20,000 points",
+        "SELECT id FROM spot ORDER BY at <-> point({category}, 50) LIMIT 10",
+        "CREATE TABLE spot (id int PRIMARY KEY, at point); CREATE INDEX ON spot USING gist (at); "
+        "INSERT INTO spot SELECT i, point(i * 37 % 499, i % 101) FROM generate_series(1, 20000) i",
+    ),
     "skipped_rechecks": sql(
         "text search through an expression index",
         "SELECT id FROM note WHERE to_tsvector('english', body) @@ to_tsquery('english', 'n' || {category})",
@@ -489,7 +495,7 @@ WORKLOADS: dict[str, Workload] = {
 SHARED_NODES = (
     "spilling",  # first, while the node with all switches on has used little memory
     "or_to_in_list date_comparisons cte_inlining anti_joins negation_pushdown one_time_filters repeated_limits "
-    "prefix_scans inverted_index_scans hashed_lists partial_catalogs bulk_values bulk_foreign_keys",
+    "prefix_scans inverted_index_scans distance_scans hashed_lists partial_catalogs bulk_values bulk_foreign_keys",
     "or_factoring implied_predicates converted_keys incremental_sort min_max_scans catalog_lookups hash_lookups "
     "lateral_flattening hashed_subqueries numeric_cache row_counts narrow_updates late_keys",
     "or_side_conditions compound_bounds or_scans ordered_groups hashed_exists precompiled_patterns "

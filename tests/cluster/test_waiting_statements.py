@@ -38,6 +38,9 @@ SCHEMA = f"""
     CREATE TABLE child (id serial PRIMARY KEY, parent int REFERENCES parent ON DELETE CASCADE, tags int[]);
     CREATE INDEX ON child (parent);
     CREATE INDEX ON child USING gin (tags);
+    CREATE TABLE spot (id int PRIMARY KEY, at point);
+    CREATE INDEX ON spot USING gist (at);
+    INSERT INTO spot SELECT i, point(i / 100, i % 100) FROM generate_series(1, {ROWS}) i;
     CREATE TABLE late (parent int REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
     CREATE TABLE numbered (id serial PRIMARY KEY, code text UNIQUE);
     INSERT INTO parent SELECT 2 * i, 'c' || 2 * i, 0 FROM generate_series(1, {ROWS}) i;
@@ -308,6 +311,8 @@ BATCHED = {
     "cascade": f"DELETE FROM parent WHERE id {BETWEEN}",
     "merge": f"MERGE INTO parent USING {NEW} ON id = i WHEN NOT MATCHED THEN INSERT VALUES (i, 'c' || i)",
     "deferred": f"INSERT INTO late SELECT {KEYS} RETURNING parent",
+    "spatial index": "SELECT at FROM spot WHERE at <@ box '(80,0),(89,49)'",
+    "nearest neighbors": "SELECT at FROM spot ORDER BY at <-> '(30,50)' LIMIT 500",
 }
 
 

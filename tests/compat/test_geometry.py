@@ -17,6 +17,7 @@ import pytest
 from frontend.builtin import procs
 from frontend.types import oids
 from tests.compat.differential import differences
+from tests.compat.test_pg_dump import run
 from tests.oracle import Oracle, needs_icu, oracle_with_extensions
 from tests.server import Server
 from tests.soak import SOAK, soak
@@ -156,3 +157,24 @@ def test_cube_script(boreal: Server, contrib: Oracle, mode: str) -> None:
     assert not (found := differences(Path(__file__).with_name("cube.sql"), boreal.dsn, contrib.dsn, mode)), "\n".join(
         found
     )
+
+
+def test_earthdistance_in_copies_of_a_database(boreal: Server) -> None:
+    options = "--quiet", "--set=ON_ERROR_STOP=1", "--no-align", "--tuples-only"
+    script = """CREATE DATABASE globe; \\connect globe
+        CREATE SCHEMA first; CREATE EXTENSION earthdistance SCHEMA first CASCADE;
+        ALTER EXTENSION earthdistance SET SCHEMA public; ALTER SCHEMA first RENAME TO cubes;
+        CREATE TABLE town (at earth, area cubes.cube); CREATE INDEX ON town USING gist (at, area);
+        INSERT INTO town VALUES (ll_to_earth(10, 20), '(1,2),(0,0)');
+        CREATE VIEW near AS SELECT round(longitude(at)), area FROM town WHERE earth_box(ll_to_earth(10, 20), 9) @> at;
+        \\connect postgres
+        CREATE DATABASE globe_copy TEMPLATE globe"""
+    run("psql", boreal, *options, script=script)
+    dumped = run("pg_dump", boreal, f"--dbname={boreal.dsn} dbname=globe_copy")
+    run("psql", boreal, *options, script=f"CREATE DATABASE globe_restored; \\connect globe_restored\n{dumped}")
+    for name in ("globe", "globe_copy", "globe_restored"):
+        with boreal.connect(dbname=name) as connection:
+            assert connection.execute("TABLE near").fetchall() == [(20, "(1, 2),(0, 0)")]
+            with pytest.raises(psycopg.errors.CheckViolation, match="on_surface"):
+                connection.execute("INSERT INTO town VALUES ('(1,2,3)')")
+        run("psql", boreal, f"--command=DROP DATABASE {name} WITH (FORCE)")

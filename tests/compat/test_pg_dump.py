@@ -56,6 +56,9 @@ asked tsquery DEFAULT 'a & !b:*', language regconfig DEFAULT 'german', path json
 CREATE INDEX page_words ON page USING gist (words);
 CREATE INDEX page_body ON page USING gin (to_tsvector('english', body));
 INSERT INTO page VALUES ('The Häuser''s owners');
+CREATE TABLE site (at point, plots box[], reach circle, EXCLUDE USING gist (reach WITH &&));
+CREATE INDEX site_at ON site USING spgist (at kd_point_ops);
+INSERT INTO site VALUES ('(1.5,NaN)', '{(0,0),(1,2);(3,3),(4,4)}', '<(1,2),3>');
 CREATE TABLE empty ();
 INSERT INTO empty DEFAULT VALUES;
 CREATE TYPE mood AS ENUM ('sad', 'so so', 'it''s fine');
@@ -208,7 +211,7 @@ def dump(target: Oracle | Server, *arguments: str) -> str:
 def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
     run("psql", oracle, "--quiet", "--set=ON_ERROR_STOP=1", script=SCHEMA)
     original = dump(oracle, "--schema=dumped")
-    assert original.count("\nCOPY ") == 7
+    assert original.count("\nCOPY ") == 8
     run("psql", boreal, "--quiet", "--set=ON_ERROR_STOP=1", script=f"DROP SCHEMA IF EXISTS dumped CASCADE;\n{original}")
     restored = dump(boreal, "--schema=dumped")
     assert not "\n".join(

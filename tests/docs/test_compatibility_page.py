@@ -105,6 +105,10 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
     "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis"],
+    "`NEW.ctid` and `OLD.ctid` in triggers": [
+        "CREATE FUNCTION x() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM NEW.ctid; END'; CREATE TABLE x (a int);"
+        "CREATE TRIGGER x AFTER INSERT ON x FOR EACH ROW EXECUTE FUNCTION x(); INSERT INTO x VALUES (1)"
+    ],
     "Large objects": ["SELECT lo_create(0)"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
     "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [

@@ -44,6 +44,7 @@ insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, 
 from generate_series(1, 3000) i;
 create index on t (a); create index on t (s); create index on t using gin (tags);
 create index on t (d) where b > 3; create index on t using gin (to_tsvector('simple', s));
+create index on t using gist (point(a, b));
 create table u (id int primary key, a int not null, b int);
 insert into u select i, i, i % 3 from generate_series(1, 20) i;
 create table unread (id int primary key, b int);
@@ -85,6 +86,7 @@ CHANGES_CODE = {
     "list_scans": "select a from t where id in (1, 2)",
     "prefix_scans": "select a from t where s like 'v123%'",
     "inverted_index_scans": "select a from t where tags @> array[1]",
+    "distance_scans": "select id from t order by point(a, b) <-> '(3.1,2.2)' limit 2",
     "skipped_rechecks": "select a from t where to_tsvector('simple', s) @@ 'v7'",
     "or_scans": "select b from t where id = 7 or a = 1",
     "ordered_scans": "select id from t order by id desc limit 2",

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.plan import logical
 
 if TYPE_CHECKING:
@@ -77,7 +77,10 @@ def find_field(binding: StatementBinding, value: logical.ParameterRef, name: str
     for place, field in enumerate(fields_of(binding, value)):
         if field.name == name:
             return place, field
-    raise SqlError("42703", f'record "{binding.variables.columns[value.number - 1].name}" has no field "{name}"')
+    record = binding.variables.columns[value.number - 1].name
+    if name == "ctid" and record in ("new", "old") and binding.variables.relation:
+        raise unsupported(f"the system column {record.upper()}.ctid in a trigger")
+    raise SqlError("42703", f'record "{record}" has no field "{name}"')
 
 
 def variable_or_column(

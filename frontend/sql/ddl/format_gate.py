@@ -4,7 +4,7 @@ Such a node would stop at a record of an unknown kind. An unknown field is worse
 write rows without firing a table's triggers, or encode keys without their collation.
 
 The formats are those of `journal.raft.transport.RECORD_FORMAT`. Format 3 added no catalog records, and format 4
-added the references of stored definitions and the entry lists of indexes.
+added the references of stored definitions and the entry lists of indexes. Format 6 added the geometric types.
 """
 
 from __future__ import annotations

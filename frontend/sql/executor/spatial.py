@@ -310,6 +310,7 @@ class NearestSearch:
         self._entries: list[tuple[float, bytes]] = []  # (bound, row key)
         self._taken: list[tuple[float, bytes]] = []  # the entries of the next candidates
         self._measured: list[tuple[tuple[bool, float], bytes]] = []  # (sort key of the distance, row key)
+        self._step_rows = FIRST_MEASURED_ROWS  # grows, because each read may be a round trip
         self._unordered: list[bytes] = []
         self._read: list[int] = []  # the starts and ends of the ranges of positions that have been read
 
@@ -356,16 +357,16 @@ class NearestSearch:
         for grid in _grids_of(self._type):
             self._probes[grid.number] = self._probe(grid, [window.bounds for window in windows if window is not None])
             self._add_cell(grid.number, 0, 64 * grid.count)
-        cells, entries, wanted = self._cells, self._entries, FIRST_MEASURED_ROWS
+        cells, entries = self._cells, self._entries
         while cells or entries:
-            while len(self._taken) < wanted and (cells or entries):
+            while len(self._taken) < self._step_rows and (cells or entries):
                 if entries and (not cells or entries[0][0] <= cells[0][0]):
                     heappush(self._taken, heappop(entries))
                 else:
                     yield from self._visit()
             taken, self._taken = self._taken, []
             yield [key for _, key in taken]
-            wanted = min(2 * wanted, MEASURED_ROWS)
+            self._step_rows = min(2 * self._step_rows, MEASURED_ROWS)
 
     def _probe(self, grid: _Grid, windows: Sequence[Bounds]) -> _Probe:
         low, high = [grid.padded(corner, 0.0) for corner in self._bounds or _EVERYWHERE]
@@ -433,7 +434,7 @@ class NearestSearch:
         scan = self._reader.scan(*keys, reverse=reverse) if low < high else None
         held: list[tuple[int, int, int, bytes]] = []
         while scan is not None:
-            for key, suffix in scan.fetch(FIRST_CHUNK_ENTRIES):
+            for key, suffix in scan.fetch(2 * self._step_rows):
                 grid = _GRIDS[key[len(self._base)]]
                 code = grid.code_in(key[len(self._base) :])
                 held.append((grid.position(code), grid.number, code, suffix))

@@ -694,14 +694,8 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
-        plans = [
-            self.with_path(scan, conditions, item.path, item.answered)
-            for item in (
-                paths_by_distance(scan, conditions, keys[0], rows, self, hides_rows=self.hides_rows)
-                if len(keys) == 1
-                else ()
-            )
-        ]
+        nearest = paths_by_distance(scan, conditions, keys, rows, self, hides_rows=self.hides_rows)
+        plans = [self.with_path(scan, conditions, item.path, item.answered) for item in nearest]
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
         own = produced_columns(scan)
         for shape in self.shapes(scan):

@@ -26,23 +26,23 @@ from storage.optimizations import ENABLED
 def paths_by_distance(
     scan: logical.Scan,
     conditions: Sequence[logical.Expression],
-    order: logical.SortKey,
+    keys: Sequence[logical.SortKey],
     table_rows: float,
     shares: SelectivityEstimator,
     *,
     hides_rows: bool,
 ) -> Iterator[Candidate]:
-    """Yield the paths whose rows are in this order. Their costs are not set.
+    """Yield the paths whose rows are in the order of `keys`. Their costs are not set.
 
     Args:
         hides_rows: The statement has a security barrier. A search computes the indexed expression for rows behind it,
             so the expression must not call a user-defined function then.
     """
-    distance = order.expression
+    order, distance = keys[0], keys[0].expression
     if not isinstance(distance, logical.Call) or distance.operator not in METRICS or not ENABLED.distance_scans:
         return
     calls = walk.find(distance, logical.Call) if hides_rows else ()
-    if order.descending or order.nulls_first or any(is_routine(call.proc_oid) for call in calls):
+    if keys[1:] or order.descending or order.nulls_first or any(is_routine(call.proc_oid) for call in calls):
         return
     own = walk.produced_columns(scan)
     for shape in shares.shapes(scan, inverted=True):

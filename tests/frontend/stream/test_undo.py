@@ -170,15 +170,18 @@ VALUES = {
     "citext": ["'Ab'", "'aB'"],
     "tsvector": ["$$'it''s':1A,3 b$$"],
     "tsquery": ["'a:* & (b <2> !c)'"],
+    "point": ["point(0.1::float8 + 0.2, 'NaN')"],
+    "box[]": ["'{(0,0),(1,2);(0,0),(2,1)}'"],
+    "cube": ["'(1,2),(0,3)'", "'(0,2),(1,3)'"],
     "vector": ["'[0.1,-2]'"],
     "hstore": ['\'a=>NULL, "b c"=>""\''],
 }
-NOT_KEYS = ("json", "tsvector", "tsquery", "vector", "hstore", "nummultirange", "tstzrange", "pair")
+NOT_KEYS = ("json", "tsvector", "tsquery", "vector", "hstore", "nummultirange", "tstzrange", "pair", "point", "box[]")
 
 
 def test_every_type_is_restored_exactly_under_any_settings(db: Connection) -> None:
     db.execute(
-        "create extension citext; create extension hstore; create extension vector;"
+        "create extension citext; create extension hstore; create extension vector; create extension cube;"
         "create type mood as enum ('fine', 'so ''so');"
         "create type pair as (d date, t text); create domain positive as int check (value > 0)"
     )

@@ -38,9 +38,10 @@ def _intervals(value: bytes) -> list[Interval]:
 
 
 def _paired(one: bytes, other: bytes) -> Iterator[tuple[Interval, Interval]]:
-    """Yield the intervals of two cubes in each dimension, with those of the cube with more dimensions first."""
-    longer, shorter = (other, one) if dimensions(one) < dimensions(other) else (one, other)
-    return zip_longest(_intervals(longer), _intervals(shorter), fillvalue=(0.0, 0.0))
+    """Yield the intervals of two cubes in each dimension. Their order decides which of them wins against a NaN."""
+    longer, shorter = map(_intervals, (other, one) if dimensions(one) < dimensions(other) else (one, other))
+    yield from zip(longer, shorter, strict=False)
+    yield from [((0.0, 0.0), interval) for interval in longer[len(shorter) :]]
 
 
 def _of_intervals(intervals: list[Interval]) -> bytes:
