@@ -54,6 +54,8 @@ def test_new_records_wait_for_the_last_member() -> None:
         while not attempt(f"BEGIN; {NEW[0]}; ROLLBACK"):
             time.sleep(0.1)
         assert [attempt(sql) for sql in NEW] == ["n3 runs an earlier release."] * len(NEW)
+        for sql in ("ALTER TABLE t ADD at point[]", "CREATE DOMAIN d AS box", "CREATE EXTENSION cube"):
+            assert attempt(sql) == "n3 runs an earlier release."
         assert not attempt("CREATE INDEX ON t (b); CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql RETURN 1")
         last.stop()
         last.module = first.module

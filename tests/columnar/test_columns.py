@@ -526,3 +526,10 @@ def test_tpch(oracle_dsn: str) -> None:
 def test_the_fork_server_of_the_service_does_not_import_duckdb() -> None:
     program = "import sys, deploy.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_geometric_values_are_left_to_the_row_engine(session: Session) -> None:
+    session.execute("alter table t add at point default '(1,2)'")
+    assert on_columns(session, SUM) == [(1000, 1000)]
+    assert on_rows(session, "select sum(at[1]) from t where at <@ box '(0,0),(2,2)'", "") == [(2000,)]
+    assert on_rows(session, "select count(*) from t where point(id, n) <@ circle '(0,1),3'", "") == [(3,)]

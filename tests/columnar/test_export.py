@@ -43,6 +43,8 @@ COLUMNS = [
     ("timestamptz", "2026-01-31 12:00:00.000001+01", "TIMESTAMP WITH TIME ZONE", "2026-01-31 11:00:00.000001+00"),
     ("time", "23:59:59.5", "TIME", "23:59:59.5"),
     ("interval", "-1 mon 0.000001 s", "VARCHAR", "P-1MT0.000001S"),
+    ("point", "(1.5,2)", "VARCHAR", "(1.5,2)"),
+    ("box[]", "{(1,1),(0,0);NULL}", "VARCHAR[]", "['(1,1),(0,0)', NULL]"),
     ("int[]", "{1,NULL}", "INTEGER[]", "[1, NULL]"),
     ("numeric[]", "{1.5,2}", "DECIMAL(38,1)[]", "[1.5, 2.0]"),
     ("bool[]", "{t}", "BOOLEAN[]", "[true]"),

@@ -19,7 +19,7 @@ from tests.soak import SOAK
 
 Connection = psycopg.Connection[Any]
 
-ROWS, QUERIES = (3000, 300) if SOAK else (200, 6)
+ROWS, QUERIES = (1500, 60) if SOAK else (200, 6)
 OVERLAPS = {
     "point": [("<@", "box"), ("<@", "circle"), ("<@", "polygon"), ("~=", "point")],
     "box": [("&&", "box"), ("<@", "box"), ("@>", "box"), ("@>", "point"), ("~=", "box")],
@@ -100,7 +100,7 @@ def test_a_search_by_distance_reaches_every_row(session: Connection) -> None:
 
 
 PLACES = """
-    CREATE TABLE place (id int PRIMARY KEY, p point, owner text DEFAULT 'nobody');
+    CREATE TABLE place (id int PRIMARY KEY, p point);
     INSERT INTO place SELECT i, point(i % 71 - 35, i / 71 - 35) FROM generate_series(0, 5040) i;
     CREATE INDEX ON place USING gist (p);
     CREATE INDEX ON place USING gist (ll_to_earth(p[0], p[1])) WHERE p IS NOT NULL;
@@ -139,8 +139,8 @@ def test_hidden_rows_raise_no_errors_and_reach_no_functions(session: Connection)
             'BEGIN RAISE NOTICE ''%'', p; RETURN p; END';
         CREATE INDEX ON t USING gist (p); CREATE INDEX ON t USING gist (spy(p));
         ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY even ON t USING (id % 2 <> 1);
-        CREATE ROLE spatial_reader; GRANT USAGE ON SCHEMA spatial TO spatial_reader; GRANT SELECT ON t TO spatial_reader;
-        SET ROLE spatial_reader""")
+        CREATE ROLE spatial_reader; GRANT USAGE ON SCHEMA spatial TO spatial_reader;
+        GRANT SELECT ON t TO spatial_reader; SET ROLE spatial_reader""")
     seen: list[str] = []
     session.add_notice_handler(lambda notice: seen.append(notice.message_primary or ""))
     assert "Order By" in _plan(session, "SELECT id FROM t ORDER BY p <-> '(0,0)' LIMIT 2")

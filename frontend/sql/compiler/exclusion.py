@@ -7,8 +7,8 @@ region) or fails at COMMIT with 40001, even if their rows would not have conflic
 
 A group is sorted by the remaining parts. If there is just one, and it is a range compared with && or a value compared
 with <>, then a group with any conflict has one between neighbors. The rows that were checked earlier do not conflict
-with each other, so it is enough to compare each new row with its two neighbors. If the first of those parts is spatial, its
-neighborhood is searched (`frontend.sql.executor.spatial`). Otherwise the whole group is read.
+with each other, so it is enough to compare each new row with its two neighbors. If the first of those parts is
+spatial, its neighborhood is searched (`frontend.sql.executor.spatial`). Otherwise the whole group is read.
 """
 
 from __future__ import annotations

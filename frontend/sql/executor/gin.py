@@ -10,8 +10,8 @@ A search reads the posting lists of all required items in round-robin order, one
 first and supplies the candidates. The other lists eliminate candidates for as long as that is cheaper than reading the
 rows. A frequent item therefore costs no more than a rare item in the same search.
 
-The GiST and SP-GiST indexes of geometric types are stored in the same way, with one item per value. The items that their
-conditions require are too many to list, so a `spatial.Window` stands for them.
+The GiST and SP-GiST indexes of geometric types are stored in the same way, with one item per value. The items that
+their conditions require are too many to list, so a `spatial.Window` stands for them.
 """
 
 from __future__ import annotations

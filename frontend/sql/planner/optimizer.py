@@ -694,7 +694,7 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
-        nearest = paths_by_distance(scan, conditions, keys, rows, self, hides_rows=self.hides_rows)
+        nearest = paths_by_distance(scan, conditions, keys, rows, self, hides_rows=self.hides_rows) if wanted else ()
         plans = [self.with_path(scan, conditions, item.path, item.answered) for item in nearest]
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
         own = produced_columns(scan)

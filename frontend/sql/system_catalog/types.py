@@ -90,9 +90,9 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
     else:
         source = _user_row(catalog, base) if base.oid == item.type else _array_row(base, item.type, base.oid, "i")
     return (
-        item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[_DELIMITER], 0, 0, 0,
-        array_of(item.oid), _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND], 0, 0, 0,
-        *source[_ALIGNMENT:24], item.not_null, item.type, item.typmod, 0, item.collation,
+        item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[_DELIMITER],
+        0, 0, 0, array_of(item.oid), _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND],
+        0, 0, 0, *source[_ALIGNMENT:24], item.not_null, item.type, item.typmod, 0, item.collation,
         *[shown(catalog, item.default)] * 2, acl,
     )  # fmt: skip
 

@@ -15,7 +15,7 @@ update shapes set p[0] = true;
 insert into shapes (id, p[0]) values (4, 1) returning p;
 select id from shapes where p <@ polygon '((0,0),(0,9),(3,9),(3,0))' order by p <-> '(9,9)';
 select b::polygon, b::circle, b::lseg, b::point, p::box, g::path, g::box, c::polygon::text, c::box from shapes where id = 2;
-select circle '(1,1),0'::polygon;
+select polygon(4, circle '(1,1),0');
 select h::polygon from shapes where id = 1;
 select to_json(p), to_jsonb(b), row(p, c), @-@ h, # g, @@ c, ?- l, ?| s from shapes where id = 2;
 set extra_float_digits = -12;

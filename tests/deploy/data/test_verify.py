@@ -109,6 +109,9 @@ CREATE INDEX inverted ON t USING gin (tags);
 INSERT INTO t VALUES (1, 1, 1, 'A', '{x,y,x}', 1, NULL, 'old'), (2, NULL, 9, 'B', '{}', 2, NULL, NULL),
     (3, 2, 9, NULL, NULL, NULL, NULL, NULL), (4, 2, 9, NULL, '{NULL}', NULL, NULL, NULL);
 ALTER TABLE t ADD CHECK (note <> 'old') NOT VALID, ADD COLUMN added int NOT NULL DEFAULT 7;
+CREATE TABLE spot (at point, reach circle, EXCLUDE USING gist (reach WITH &&));
+CREATE INDEX ON spot USING gist (at);
+INSERT INTO spot VALUES ('(1,2)', '(1,2),3'), (NULL, NULL), ('(NaN,0)', '(9,9),1');
 CREATE TABLE late (id int, n int);
 INSERT INTO late VALUES (1, 99), (2, 99);
 ALTER TABLE late ADD PRIMARY KEY (id), ADD FOREIGN KEY (n) REFERENCES parent NOT VALID;
@@ -144,7 +147,7 @@ def healthy() -> Iterator[Path]:
 def test_a_healthy_database_passes(healthy: Path) -> None:
     report = verify_directory(healthy)
     assert report.ok, report.to_text()
-    assert (report.integrity.table_count, report.integrity.row_count) == (6, 12)
+    assert (report.integrity.table_count, report.integrity.row_count) == (7, 15)
     assert sorted(report.integrity.skipped) == [
         "postgres: public.t: t_at_check",
         "postgres: public.typed: at: bygone_check",
