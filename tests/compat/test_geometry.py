@@ -159,6 +159,7 @@ def test_cube_script(boreal: Server, contrib: Oracle, mode: str) -> None:
     )
 
 
+@pytest.mark.long
 def test_earthdistance_in_copies_of_a_database(boreal: Server) -> None:
     options = "--quiet", "--set=ON_ERROR_STOP=1", "--no-align", "--tuples-only"
     script = """CREATE DATABASE globe; \\connect globe

@@ -54,6 +54,7 @@ def _plan(session: Connection, query: str) -> str:
     return "\n".join([line for (line,) in session.execute(f"EXPLAIN {query}".encode())])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("type_name", OVERLAPS)
 def test_searches_agree_with_scans(session: Connection, type_name: str) -> None:
     random = Random(type_name)

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 from frontend.sql.executor import spatial
 from frontend.sql.executor.key_ranges import INTEGER_RANGES
 from frontend.sql.executor.spatial import Reader
+from frontend.sql.executor.state import ELEMENT_BYTES, check_memory_limit
 from frontend.sql.text_search.matching import needs_only_lexemes, required_terms
 from frontend.types import oids
 from frontend.types.arrays import flatten
@@ -382,7 +383,8 @@ class _WindowList:
         self.done = False
 
     def read(self) -> None:
-        """Read the next chunk of entries into `found`."""
+        """Read the next chunk of entries into `found`. Raises 53200 if there are too many."""
         chunk = next(self._chunks, None)
         self.found.update(chunk or ())
         self.done = chunk is None
+        check_memory_limit(2 * ELEMENT_BYTES * len(self.found))
