@@ -15,6 +15,8 @@ from typing import Any, NamedTuple
 
 from storage.catalog.type_oids import (
     CITEXT_OID,
+    CUBE_OID,
+    EARTH_OID,
     HALFVEC_OID,
     HSTORE_OID,
     LQUERY_OID,
@@ -88,6 +90,8 @@ class AvailableExtension(NamedTuple):
     types: tuple[tuple[str, int], ...] = ()
     casts: tuple[ExtensionCast, ...] = ()
     views: tuple[tuple[str, str], ...] = ()  # (name, query); readable by all roles
+    requires: tuple[str, ...] = ()
+    domains: tuple[tuple[str, str], ...] = ()  # (name in `types`, definition); {extension} stands for its schema
     missing: str = ""
     is_trusted: bool = True
 
@@ -545,6 +549,65 @@ _TABLEFUNC = (
 )  # fmt: skip
 
 
+CUBE_COMPARISONS = (
+    ("=", "cube_eq", "="), ("<>", "cube_ne", "<>"), ("<", "cube_lt", ">"), ("<=", "cube_le", ">="),
+    (">", "cube_gt", "<"), (">=", "cube_ge", "<="),
+)  # fmt: skip
+
+
+def _cube() -> AvailableExtension:
+    tests = (
+        *CUBE_COMPARISONS,
+        ("&&", "cube_overlap", "&&"),
+        ("@>", "cube_contains", "<@"),
+        ("<@", "cube_contained", "@>"),
+    )
+    operators = [(*test, "cube", "cube") for test in tests] + [
+        ("<->", "cube_distance", "<->", "cube", "cube"), ("<#>", "distance_taxicab", "<#>", "cube", "cube"),
+        ("<=>", "distance_chebyshev", "<=>", "cube", "cube"),
+        ("->", "cube_coord", "", "cube", "int4"), ("~>", "cube_coord_llur", "", "cube", "int4"),
+    ]  # fmt: skip
+    constructors = ("float8", "float8,float8", "_float8", "_float8,_float8", "cube,float8", "cube,float8,float8")
+    functions = [
+        *[(f"{name}(cube,cube)", "bool") for _, name, _ in tests],
+        *[(f"{name}(cube,{right})", "float8") for _, name, _, _, right in operators[len(tests) :]],
+        *[(f"cube({arguments})", "cube") for arguments in constructors],
+        ("cube_cmp(cube,cube)", "int4"), ("cube_union(cube,cube)", "cube"), ("cube_inter(cube,cube)", "cube"),
+        ("cube_size(cube)", "float8"), ("cube_subset(cube,_int4)", "cube"), ("cube_dim(cube)", "int4"),
+        ("cube_ll_coord(cube,int4)", "float8"), ("cube_ur_coord(cube,int4)", "float8"), ("cube_is_point(cube)", "bool"),
+        ("cube_enlarge(cube,float8,int4)", "cube"), ("cube_send(cube)", "bytea"),
+    ]  # fmt: skip
+    return AvailableExtension(
+        "cube", "1.5", "data type for multidimensional cubes",
+        tuple([ExtensionFunction(14710 + place, *each) for place, each in enumerate(functions)]),
+        tuple([ExtensionOperator(14750 + place, *each) for place, each in enumerate(operators)]),
+        types=(("cube", CUBE_OID),), missing=f"(g_)?cube{_SUPPORT}",
+    )  # fmt: skip
+
+
+_EARTHDISTANCE = AvailableExtension(
+    "earthdistance", "1.1", "calculate great-circle distances on the surface of the Earth",
+    (
+        ExtensionFunction(14780, "earth()", "float8", strict=False),
+        ExtensionFunction(14781, "sec_to_gc(float8)", "float8"),
+        ExtensionFunction(14782, "gc_to_sec(float8)", "float8"),
+        ExtensionFunction(14783, "ll_to_earth(float8,float8)", "earth"),
+        ExtensionFunction(14784, "latitude(earth)", "float8"),
+        ExtensionFunction(14785, "longitude(earth)", "float8"),
+        ExtensionFunction(14786, "earth_distance(earth,earth)", "float8"),
+        ExtensionFunction(14787, "earth_box(earth,float8)", "cube"),
+        ExtensionFunction(14788, "geo_distance(point,point)", "float8"),
+    ),
+    (ExtensionOperator(14790, "<@>", "geo_distance", "<@>", "point", "point"),),
+    types=(("earth", EARTH_OID),), requires=("cube",), is_trusted=False,
+    domains=((
+        "earth",
+        "{cube}.cube CONSTRAINT not_point CHECK ({cube}.cube_is_point(VALUE)) "
+        "CONSTRAINT not_3d CHECK ({cube}.cube_dim(VALUE) <= 3) "
+        "CONSTRAINT on_surface CHECK (abs({cube}.cube_distance(VALUE, '(0)') / 6378168 - 1) < 1e-6)",
+    ),),
+)  # fmt: skip
+
 EXTENSIONS = {
     fact.name: fact
     for fact in (
@@ -606,6 +669,8 @@ EXTENSIONS = {
             missing="unaccent_(init|lexize)",
         ),
         AvailableExtension("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
+        _cube(),
+        _EARTHDISTANCE,
         _ltree(),
         _pgvector(),
     )
@@ -657,6 +722,7 @@ _CLASSES: tuple[tuple[Any, ...], ...] = (
     ("ltree", "btree", "ltree_ops", "ltree"), ("ltree", "gist", "gist_ltree_ops", "ltree", True, {"siglen": (4, 2024)}),
     ("ltree", "gist", "gist__ltree_ops", "_ltree", True, _SIGNATURE),
     ("pg_trgm", "gin", "gin_trgm_ops", "text", False), ("pg_trgm", "gist", "gist_trgm_ops", "text", False, _SIGNATURE),
+    ("cube", "btree", "cube_ops", "cube"), ("cube", "gist", "gist_cube_ops", "cube"),
 )  # fmt: skip
 EXTENSION_CLASSES = (
     *[ExtensionClass(13700 + place, *each) for place, each in enumerate(_CLASSES)],

@@ -79,6 +79,8 @@ _LINEAR = """
     vector.array_to_vector vector.cosine_distance vector.inner_product vector.l1_distance vector.l2_distance
     vector.vector_negative_inner_product vector.halfvec_negative_inner_product vector.vector_to_halfvec
     vector.halfvec_to_vector vector.binary_quantize vector.subvector vector.l2_normalize
+    area box circle dist_polyp dist_ppoly npoints path point poly_contain poly_contain_pt poly_contained poly_overlap
+    polygon pt_contained_poly
     collation_key
 """
 

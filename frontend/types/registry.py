@@ -28,8 +28,10 @@ from frontend.types import (
     bits,
     boolean_queries,
     characters,
+    cube,
     datetime_types,
     floats,
+    geometry,
     hstore,
     integers,
     json_types,
@@ -49,7 +51,7 @@ from frontend.types import (
 from frontend.types.aclitem import parse_access_item
 from frontend.types.interface import Decoder, Encoder, Input, Output, Receive, Send, TypeBehavior
 from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
-from frontend.types.user_types import row_reader, user_behavior
+from frontend.types.user_types import row_reader, user_array_behavior, user_behavior
 from storage.catalog import type_oids
 from storage.encoding.ascii_case import lower_ascii
 
@@ -155,6 +157,7 @@ _BEHAVIORS: dict[int, TypeBehavior] = {
     **reg_types.BEHAVIORS,
     **network.BEHAVIORS,
     **bits.BEHAVIORS,
+    **geometry.BEHAVIORS,
     oids.JSONPATH: jsonpath.BEHAVIOR,
     oids.TSVECTOR: tsvector.BEHAVIOR,
     oids.TSQUERY: tsquery.BEHAVIOR,
@@ -171,6 +174,7 @@ _BEHAVIORS[type_oids.LTXTQUERY_OID] = boolean_queries.LTXTQUERY
 _BEHAVIORS[type_oids.QUERY_INT_OID] = boolean_queries.QUERY_INT
 _BEHAVIORS[type_oids.VECTOR] = pgvector.VECTOR.behavior()
 _BEHAVIORS[type_oids.HALFVEC] = pgvector.HALFVEC.behavior()
+_BEHAVIORS[type_oids.CUBE] = cube.BEHAVIOR
 _PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
 for _kind in ranges.RANGE_FORMS.values():
     _BEHAVIORS[_kind.oid] = ranges.range_behavior(_kind, _BEHAVIORS.get(_kind.subtype, _PLAIN_BOUND))
@@ -189,14 +193,15 @@ LIKE_BUILT_IN = {
     type_oids.LTREE: oids.JSONB,
     type_oids.LTREE + 1: 3807,
     **dict.fromkeys((type_oids.LQUERY_OID, type_oids.LTXTQUERY_OID, type_oids.QUERY_INT_OID), oids.JSONPATH),
-    **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC), oids.BYTEA),
-    **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1), 1001),
+    **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC, type_oids.CUBE), oids.BYTEA),
+    **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1, type_oids.CUBE + 1), 1001),
 }
 """Maps storage forms that are not PostgreSQL types, and query types, to the type whose pg_type row they borrow."""
 _STRING_FORMS = frozenset(
     {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING, oids.BYTEA, oids.BIT, oids.VARBIT, oids.JSON}
     | {oids.JSONB, oids.JSONPATH, oids.TSVECTOR, oids.TSQUERY, type_oids.CASELESS_TEXT, type_oids.HSTORE}
     | {type_oids.LTREE, type_oids.VECTOR, type_oids.HALFVEC}
+    | {oids.PATH, oids.POLYGON, type_oids.CUBE}
 )
 _SHORT_RANGES = (3904, 3908, 3910, 3912, 3926)  # of integers, timestamps and dates
 _SHORT_FORMS = frozenset({oids.INET, oids.CIDR, oids.VOID, *_SHORT_RANGES})
@@ -242,7 +247,7 @@ def _behavior_of(oid: int) -> TypeBehavior:
         return behavior
     element = type_oids.element_of(oid)
     if element:
-        return arrays.array_behavior(element, ",", _behavior_of(element))
+        return user_array_behavior(element, _behavior_of(element))
     if type_oids.is_user_type(oid):
         form = _behavior_of(type_oids.form_of(oid))
         # The type of an extension has no definition that could change.

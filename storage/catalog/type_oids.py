@@ -29,11 +29,11 @@ NUMBER_MAX = _ARRAY_BIT - 65
 """The largest number of a user's type. Those above it are for extension types that share their form with another."""
 
 TEXT, RECORD, ENUM = 25, 2249, 3500
-PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE = range(9000, 9014, 2)
+PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE, CUBE = range(9000, 9016, 2)
 """Pseudo-OIDs of forms that have no built-in PostgreSQL type. No real type has these OIDs.
 
 They stand for ranges of floats, strings or bytes, multiranges of those, case-insensitive text, hstore, and the
-types of pgvector and ltree.
+types of pgvector, ltree and cube.
 """
 
 # (type OID, array type OID). Positions in this tuple are encoded in OIDs on disk, so only append, up to 48 entries. The
@@ -46,7 +46,7 @@ _PAIRS: tuple[tuple[int, int], ...] = (
     (3904, 3905), (3906, 3907), (3908, 3909), (3910, 3911), (3912, 3913), (3926, 3927), (4451, 6150), (4532, 6151),
     (4533, 6152), (4534, 6153), (4535, 6155), (4536, 6157), (PLAIN_RANGE, PLAIN_RANGE + 1),
     (PLAIN_MULTIRANGE, PLAIN_MULTIRANGE + 1), (CASELESS_TEXT, CASELESS_TEXT + 1), (HSTORE, HSTORE + 1),
-    (3614, 3643), (3615, 3645), (VECTOR, VECTOR + 1), (HALFVEC, HALFVEC + 1), (LTREE, LTREE + 1),
+    (3614, 3643), (3615, 3645), (VECTOR, VECTOR + 1), (HALFVEC, HALFVEC + 1), (LTREE, LTREE + 1), (CUBE, CUBE + 1),
 )  # fmt: skip
 
 ALIKE: dict[int, int] = {
@@ -58,6 +58,8 @@ ALIKE: dict[int, int] = {
     **dict.fromkeys((651, 775, 1040), 1041),
     **dict.fromkeys((1560, 1562), TEXT),
     **dict.fromkeys((1561, 1563), 1009),
+    **dict.fromkeys((600, 601, 602, 603, 604, 628, 718), 17),  # The geometric types have no keys and no order.
+    **dict.fromkeys((1017, 1018, 1019, 1020, 1027, 629, 719), 1001),
 }
 """Maps a type to another type with the same value representation, key encoding and sort order."""
 
@@ -79,6 +81,8 @@ VECTOR_OID = USER_BIT | _FORMS[VECTOR] << _FORM_SHIFT
 HALFVEC_OID = USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
 LTREE_OID = USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
 LQUERY_OID = USER_BIT | _FORMS[TEXT] << _FORM_SHIFT
+CUBE_OID = USER_BIT | _FORMS[CUBE] << _FORM_SHIFT
+EARTH_OID = CUBE_OID | NUMBER_MAX + 1
 LTXTQUERY_OID, QUERY_INT_OID = LQUERY_OID | NUMBER_MAX + 1, LQUERY_OID | NUMBER_MAX + 2
 """OIDs of the extension types in every database. `number_of` is 0 for them, and for no other type."""
 

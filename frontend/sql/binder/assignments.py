@@ -28,7 +28,7 @@ from frontend.sql.binder.write_targets import default_value
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
-from frontend.types import oids
+from frontend.types import geometry, oids
 from storage.catalog.objects import Column, Table
 from storage.catalog.type_oids import HSTORE, form_of
 
@@ -185,7 +185,7 @@ def part_type(binding: StatementBinding, column: Column, written: ast.InsertColu
         )
     if form_of(column.type) == HSTORE:
         return oids.TEXT, -1
-    element = 0 if any(index.slice for index in indexes) else types.element(column.type)
+    element = 0 if any(index.slice for index in indexes) else types.subscripted(column.type)
     return element or types.base(column.type)[0], column.typmod
 
 
@@ -225,7 +225,7 @@ def assign_part(
         pair = call_by_name(binding, "hstore.hstore", (oids.TEXT, oids.TEXT), parts[1:])
         member = replace(pair, signature=HSTORE_ASSIGNMENT, arguments=tuple(parts))
         return assign(binding, member, column.name, column.type, column.typmod)
-    element = types.element(column.type)
+    element = types.subscripted(column.type)
     if not element:
         raise SqlError(
             "42804",
@@ -235,6 +235,8 @@ def assign_part(
     is_slice = any(index.slice for index in indexes)
     if (base := types.base(column.type)[0]) in VECTORS:
         raise unsupported(f"assigning to elements of an {types.name(base)}", position=position)
+    if is_slice and base in geometry.ELEMENTS:
+        raise SqlError("0A000", "updates on slices of fixed-length arrays not implemented")
     wanted = base if is_slice else element
     converted = coerce_to(binding, value, wanted, column.typmod, "a")
     if converted is None:

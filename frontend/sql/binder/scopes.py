@@ -186,6 +186,8 @@ class TableSource(Source):
         )
         scan: logical.Plan = own
         if (self.table.partition_key is not None or self.table.children) and not self.is_only:
+            from frontend.sql.binder.partitions import partitioned_scan
+
             scan = partitioned_scan(self.query.binding, own)
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)

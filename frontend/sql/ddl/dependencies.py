@@ -336,6 +336,10 @@ class Removal:
                 yield from self._type_users(item.oid)
             case "function":
                 yield from users_of(self.catalog, item.part, written_name(self.catalog, proc_by_oid(item.part))[1])
+            case "extension":
+                for extension in self.catalog.extensions.values():
+                    if objects[item.oid].name in EXTENSIONS[extension.name].requires:
+                        yield DropTarget.of(extension)
             case "operator class":
                 for index, class_oid in self._classed_indexes(item.oid):
                     if class_oid == item.part:

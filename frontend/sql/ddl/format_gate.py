@@ -16,7 +16,7 @@ from frontend.builtin.extensions import EXTENSION_CLASSES, FORMAT_6_FUNCTIONS
 from frontend.errors import SqlError
 from frontend.types import oids
 from frontend.types.collations import C_COLLATIONS
-from frontend.types.registry import is_known_type, type_by_oid
+from frontend.types.registry import element_type, is_known_type, type_by_oid
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -37,7 +37,16 @@ from storage.catalog.references import SEPARATOR, definitions_of, references_of,
 
 _NEW_TYPES = {oids.TSVECTOR, oids.TSQUERY, oids.JSONPATH, oids.REGCONFIG, oids.REGDICTIONARY}
 _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
-_FORMAT_6_EXTENSIONS = {"bloom", "fuzzystrmatch", "intarray", "moddatetime", "tablefunc", "tsm_system_rows"}
+_FORMAT_6_EXTENSIONS = {
+    "bloom",
+    "cube",
+    "earthdistance",
+    "fuzzystrmatch",
+    "intarray",
+    "moddatetime",
+    "tablefunc",
+    "tsm_system_rows",
+}
 _FORMAT_6_CLASSES = {each.name for each in EXTENSION_CLASSES if each.extension not in ("pg_trgm", "vector")}
 
 
@@ -60,6 +69,10 @@ def uses_format(catalog: Catalog, record_format: int) -> bool:
 def _needs_format_6(item: CatalogObject) -> bool:
     used = {oid for each in definitions_of(item) for oid in used_oids(references_of(each.stored))}
     if any(oid in FORMAT_6_FUNCTIONS for oid in used):  # Until then, the definition is stored without its references.
+        return True
+    parts = [part for name in ("columns", "attributes", "key") for part in getattr(item, name, ())]
+    types = [part.type for part in parts] + ([item.type] if isinstance(item, Domain) else [])
+    if not oids.GEOMETRIC_TYPES.isdisjoint([element_type(oid) or oid for oid in types]):
         return True
     if isinstance(item, Table):
         return bool(item.inherits or item.children)

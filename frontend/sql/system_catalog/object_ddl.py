@@ -337,7 +337,7 @@ def key_definition(context: Context, table: Table, part: KeyPart, method: str, *
     text = _key_text(context, table, part, readable=readable)
     if part.collation:
         text += f" COLLATE {written_collation(context.catalog, part.collation, context.search_path)}"
-    if part.operator_class:
+    if part.written_class:
         text += f" {_operator_class_text(context, part, method)}"
     if part.descending:
         text += " DESC"

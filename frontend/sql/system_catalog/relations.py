@@ -31,6 +31,7 @@ from frontend.types.registry import is_known_type, like_built_in
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
+    SPATIAL_CLASSES,
     SYS_SCHEMA_OID,
     TRAITS,
     AnyView,
@@ -486,7 +487,9 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
 def _operator(name: str, part: KeyPart) -> int:
     """Return the OID of the built-in operator that compares two values of a key part, or 0 if there is none."""
     classes = {row[0]: row[6] for row in catalog_rows.builtin_rows("pg_opclass")}
-    operand = classes.get(default_operator_class(part.type), part.type)
+    operand = SPATIAL_CLASSES.get(part.operator_class or "") or classes.get(
+        default_operator_class(part.type), part.type
+    )
     operator = operator_named(name, operand, operand)
     return 0 if operator is None else operator.oid
 

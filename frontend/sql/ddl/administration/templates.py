@@ -31,7 +31,7 @@ from storage.catalog.objects import (
     CatalogObject,
     Database,
     Extension,
-    ExtensionType,
+    InstalledType,
     Publication,
     Role,
     Schema,
@@ -85,7 +85,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
     items = [
         msgspec.structs.replace(item, types=_types_of(source, item)) if isinstance(item, Extension) else item
         for item in source.objects.values()
-        if not isinstance(item, Role | Database | ExtensionType)
+        if not isinstance(item, Role | Database | InstalledType)
     ]
     numbers = _new_numbers(draft, [*items, *database.default_acls])
     draft.put(
@@ -117,9 +117,9 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
             environment.transaction.put(key, value, INSERT)
 
 
-def _types_of(source: Catalog, extension: Extension) -> tuple[ExtensionType, ...]:
+def _types_of(source: Catalog, extension: Extension) -> tuple[InstalledType, ...]:
     return tuple(
-        [made for made in source.types if isinstance(made, ExtensionType) and made.extension == extension.name]
+        [made for made in source.types if isinstance(made, InstalledType) and made.extension == extension.name]
     )
 
 
