@@ -25,6 +25,7 @@ from frontend.sql.plan.walk import free_columns, produced_columns, references
 from frontend.types import oids
 from frontend.types.collations import C_COLLATION
 from storage.catalog.objects import Column, Table
+from storage.catalog.partitions import with_descendants
 
 SYSTEM_COLUMNS: dict[str, tuple[int, int]] = {
     "ctid": (logical.CTID, oids.TID),
@@ -164,6 +165,17 @@ class TableSource(Source):
             )
             self._columns[attribute] = column
         return column
+
+    def require_row_keys(self) -> None:
+        """Require the privileges for a value that reveals row keys. An inheritance child's key may be its own column."""
+        assert self.privileges is not None
+        self.privileges.select(logical.CTID)
+        binding, shared = self.query.binding, {each.name for each in self.table.columns if not each.dropped}
+        for child in (
+            with_descendants(binding.catalog, self.table)[1:] if self.table.children and not self.is_only else ()
+        ):
+            if own := [number for number in child.row_key if child.columns[number - 1].name not in shared]:
+                binding.require(child, "r", self.query).selected.update(own)
 
     def build(self) -> logical.Plan:
         from frontend.sql.binder.row_security import barrier
@@ -532,6 +544,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
     if name == "tableoid" and item.source is not None and item.source.written_partition is not None:
         return replace(item.source.written_partition, position=position)
     if isinstance(item.source, TableSource):
+        if name == "ctid" and item.source.privileges is not None:
+            item.source.require_row_keys()
         if name == "xmax" and item.source.written_xmax is not None:
             return replace(item.source.written_xmax, position=position)
         if item.source.yields(SYSTEM_COLUMNS[name][0]):

@@ -58,7 +58,10 @@ def bind_sample(query: Query, source: TableSource, node: ast.TableSample) -> Cal
     count = replace(random, type=oids.INT8, signature=SAMPLE_LIMIT, arguments=(size, *seed), strict=False)
     if counts_rows:
         return partial(_shuffled, query.column("draw", oids.FLOAT8), random, count)
-    key = [reference(source.use(logical.ROW_KEY))] if seed else []
+    key = []
+    if seed:  # The samples of many seeds identify a row's key.
+        source.require_row_keys()
+        key.append(reference(source.use(logical.ROW_KEY)))
     draw = replace(random, type=oids.BOOL, signature=SAMPLE_DRAW, arguments=(size, *seed, *key), strict=True)
     return partial(_filtered, draw, count)
 
