@@ -2,6 +2,7 @@
 
 Each search is compared with the same query ordered by `distance + 0`, which no index serves. An index of fewer than
 2,000 vectors compares all of them, so the rows must be equal. The node's metrics show whether the index has answered.
+Those of a worker process arrive late, so with workers only the rows are checked.
 """
 
 from __future__ import annotations
@@ -25,12 +26,15 @@ import pytest
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 from loadtest.cpu_time import process_tree
 from tests.server import Server
-from tests.soak import SOAK, soak
+from tests.soak import SOAK, WORKERS, needs_full_node, soak
 
 pytestmark = pytest.mark.long
 
 Connection = psycopg.Connection[Any]
 ROWS = 1200
+ON_GATEWAY = ("query_shapes", "snapshots", "hidden_rows", "large_transactions", "another_node")
+"""Parts of the names of the tests that `make test` repeats through a gateway. The soak repeats all."""
+needs_metrics = needs_full_node("it reads current metrics")
 Q = "'[0.3,-0.2,0.5,0.1]'"
 BITS = "B'" + "0110" * 10 + "'"
 
@@ -86,7 +90,7 @@ class Database:
         expected = self.run(query.replace("{", "(").replace("}", ") + 0"), session)
         before = metric(self.server, "searches")
         assert self.run(query.replace("{", "(").replace("}", ")"), session) == expected, query
-        assert (metric(self.server, "searches") > before) == is_indexed, query
+        assert WORKERS or (metric(self.server, "searches") > before) == is_indexed, query
         return expected
 
     def nearest(self, where: str = "true", **options: Any) -> list[int]:
@@ -105,7 +109,9 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
 
 
 @pytest.fixture
-def plain(server: Server) -> Iterator[Database]:
+def plain(server: Server, request: pytest.FixtureRequest) -> Iterator[Database]:
+    if server.behind is not None and not SOAK and not any(part in request.node.name for part in ON_GATEWAY):
+        pytest.skip("TEST_SOAK=1 runs it")
     database = Database(server)
     with database.session:
         yield database
@@ -146,6 +152,8 @@ def test_query_shapes(db: Database) -> None:
         "SELECT ARRAY(SELECT id FROM item ORDER BY {v <-> a.v} LIMIT 2) FROM item a WHERE a.id = 3",
         f"SELECT id, rank() OVER (ORDER BY {{v <-> {Q}}}) FROM item LIMIT 9",
         f"SELECT id FROM item ORDER BY {{v <-> {Q}}} FETCH FIRST 3 ROWS WITH TIES",
+        "SELECT id FROM item i WHERE id = 0 OR (SELECT class FROM kind WHERE id = i.kind) <> 1 "
+        f"ORDER BY {{v <-> {Q}}} LIMIT 5",
         f"WITH n AS MATERIALIZED (SELECT id FROM item ORDER BY {{v <-> {Q}}} LIMIT 9) SELECT sum(id) FROM n",
     ):
         assert db.check(query)
@@ -183,7 +191,7 @@ def test_routines_cursors_and_writes(db: Database) -> None:
             expected
         )
         assert [row[0] for row in db.run("FETCH ALL c")] == expected
-    assert metric(db.server, "searches") >= before + 6
+    assert WORKERS or metric(db.server, "searches") >= before + 6
 
 
 def test_k_rows_whenever_k_match(db: Database) -> None:
@@ -288,6 +296,7 @@ def test_large_transactions_and_rewrites(db: Database) -> None:
     wait_until(lambda: not faiss_processes(db.server))
 
 
+@needs_metrics
 @pytest.mark.parametrize(("method", "setting"), [("hnsw", "hnsw.ef_search"), ("ivfflat", "ivfflat.probes")])
 def test_graphs_and_lists(plain: Database, method: str, setting: str) -> None:
     plain.load(range(ROWS, 4200))
@@ -306,6 +315,7 @@ def test_graphs_and_lists(plain: Database, method: str, setting: str) -> None:
     plain.check(query)
 
 
+@needs_metrics
 def test_the_memory_limit_and_a_crash_of_either_process() -> None:
     with Server(vector_index_bytes_max="500000") as server:
         db = Database(server)

@@ -15,7 +15,7 @@ from frontend.sql.plan.vector_search import VectorScan, VectorSearch
 def _slot_of(pipe: Pipeline, scan: VectorScan) -> str:
     """Return the source of the variable that holds a scan's `Search`. A join may put the scan in another function."""
     module = pipe.module
-    name = f"slot_of_{module.bind(scan, 'scan')}"
+    name = f"slot_of_{module.bind(scan.path, 'path')}"  # A copy of the scan has the same path.
     if name not in module.names:
         module.names[name] = module.slot()
     return f"{pipe.function.need('frame')}[{name}]"
