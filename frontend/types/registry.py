@@ -247,8 +247,9 @@ def _behavior_of(oid: int) -> TypeBehavior:
         return user_array_behavior(element, _behavior_of(element))
     if type_oids.is_user_type(oid):
         form = _behavior_of(type_oids.form_of(oid))
-        # The type of an extension has no definition that could change.
-        return user_behavior(oid, _behavior_of, form) if type_oids.number_of(oid) else form
+        # The type of an extension has no definition that could change, and only earth has constraints.
+        is_defined = type_oids.number_of(oid) or oid == type_oids.EARTH_OID
+        return user_behavior(oid, _behavior_of, form) if is_defined else form
     if oid >= oids.FIRST_USER_OID:
         return _row_type_behavior(oid)
     if oid == oids.RECORD:

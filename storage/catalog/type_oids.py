@@ -25,8 +25,8 @@ _END = 0x70000000
 _FORM_SHIFT = 23
 _ARRAY_SHIFT = 22
 _ARRAY_BIT = 1 << _ARRAY_SHIFT
-_NUMBER_MASK = _ARRAY_BIT - 1
-NUMBER_MAX = _NUMBER_MASK - 1
+NUMBER_MAX = _ARRAY_BIT - 65
+"""The largest number of a user's type. Those above it are for extension types that share their form with another."""
 
 TEXT, RECORD, ENUM = 25, 2249, 3500
 PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE, CUBE = range(9000, 9016, 2)
@@ -82,8 +82,8 @@ HALFVEC_OID = USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
 LTREE_OID = USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
 LQUERY_OID = USER_BIT | _FORMS[TEXT] << _FORM_SHIFT
 CUBE_OID = USER_BIT | _FORMS[CUBE] << _FORM_SHIFT
-"""OIDs of the extension types in every database. No other type has the number 0."""
-EARTH_OID = CUBE_OID | _NUMBER_MASK
+"""OIDs of the extension types in every database. `number_of` is 0 for them, and for no other type."""
+EARTH_OID = CUBE_OID | NUMBER_MAX + 1
 """OID of earthdistance's domain over cube in every database."""
 
 
@@ -120,8 +120,9 @@ def range_forms(subtype: int) -> tuple[int, int]:
 
 
 def number_of(oid: int) -> int:
-    """Return the serial number in the low 22 bits of a user-defined type's OID, as passed to `type_oid`."""
-    return oid & _NUMBER_MASK
+    """Return the serial number of a user-defined type's OID, as passed to `type_oid`, or else 0."""
+    number = oid & _ARRAY_BIT - 1
+    return number if number <= NUMBER_MAX else 0
 
 
 def form_of(oid: int) -> int:

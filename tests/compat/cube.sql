@@ -6,6 +6,9 @@ insert into c values (1, '(1,2),(3,4)', ll_to_earth(51.5, 0), '{"(1,2)",3}'), (2
 insert into c values (3, '(1,2)', null, null), (4, '(1,2,0)', null, null), (5, '-1', null, null), (6, '(1,-2,5)', null, null);
 insert into c (id, at) values (7, '(1,2,3)');
 insert into c (id, at) values (7, '(6378168),(6378169)');
+select '{"(1,2,3)"}'::earth[]::text;
+select (jsonb_populate_record(null::c, '{"at": "(1,2,3)"}')).id;
+select latitude('(1,2,3)');
 select id, v::text, at::text, list::text, to_json(v) from c order by v, id;
 select count(distinct v), count(distinct at) from c;
 select x.id, y.id from c x join c y on x.v = y.v order by 1, 2;

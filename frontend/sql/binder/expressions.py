@@ -24,7 +24,7 @@ from frontend.sql.binder.coercion import (
     unknown_to_text,
 )
 from frontend.sql.binder.collations import collator_for, standing_for
-from frontend.sql.binder.operations import call_by_name, equality_between, leftmost, make_operator
+from frontend.sql.binder.operations import call_by_name, equality_between, has_ordering, leftmost, make_operator
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.variables import find_variable, is_trigger_arguments, variable_or_column
 from frontend.sql.parser import ast
@@ -355,6 +355,9 @@ def bind_min_max(query: Query, node: ast.MinMax) -> logical.Expression:
     values = [bind(query, item) for item in node.arguments]
     target = common_type(query.binding, values, node.kind.upper())
     assert target is not None
+    if not has_ordering(query.binding, target):
+        name = query.binding.types.name(target)
+        raise SqlError("42883", f"could not identify a comparison function for type {name}")
     converted = tuple([to_common(query.binding, item, target, node.kind.upper()) for item in values])
     return logical.MinMax(
         type=target,

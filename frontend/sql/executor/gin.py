@@ -43,7 +43,7 @@ from storage.store import Scan
 Items = set[bytes]
 Groups = list[Items] | spatial.Window | None
 """The items that a condition requires: a matching row has at least one item of each group. None means that any row may
-match.
+match. A window is one group.
 """
 
 CHUNK_ENTRIES = 512

@@ -395,6 +395,7 @@ def _plain_comparison(comparison: logical.Expression) -> bool:
     return (
         isinstance(comparison, logical.Call)
         and comparison.operator == "="
+        and comparison.arguments[0].type not in oids.GEOMETRIC_TYPES
         and all(isinstance(stripped(argument), logical.CaseValue) for argument in comparison.arguments)
     )
 

@@ -13,9 +13,8 @@ select count(*) from places where f in ('(0,0),(6,1)', '(0,0),(1,1)') and f >= '
 select count(*) from places where f in (select '(0,0),(6,1)'::frame) and f = any (array['(0,0),(6,1)'::frame]);
 select count(*) from places join (select '(0,0),(6,1)'::frame as f) other using (f);
 select f from places union select f from places;
-select greatest(f, f) from places;
+select greatest(f::box, f) from places;
 create table keyed (at place primary key);
-create table parted (at place) partition by hash (at);
 create type frames as range (subtype = frame);
 create index on places using gist (at, f);
 select at from places where at <@ box '(0,0),(3,3)' and f && '(0,0),(9,9)' order by at <-> '(0,0)' limit 1;

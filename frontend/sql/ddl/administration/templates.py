@@ -130,7 +130,7 @@ def _new_numbers(draft: CatalogDraft, items: list[Any]) -> dict[int, int]:
     numbers = {oid: draft.new_oid() for oid in sorted(found) if not type_oids.is_user_type(oid)}
     types = {type_oids.element_of(oid) or oid for oid in found if type_oids.is_user_type(oid)}
     for oid in sorted(types, key=type_oids.number_of):
-        if not 0 < type_oids.number_of(oid) <= type_oids.NUMBER_MAX:
+        if not type_oids.number_of(oid):
             continue  # An extension's type has the same OID in every database.
         numbers[oid] = draft.new_type_oid(oid)
         if (array := type_oids.array_of(oid)) != 0:

@@ -90,7 +90,7 @@ def _options(node: ast.CreateRange) -> dict[str, TypeName]:
 
 def _operator_class(types: Types, subtype: int, named: TypeName | None) -> int:
     if named is None:
-        found = default_operator_class(subtype)
+        found = default_operator_class(types.plain(subtype))
         if not found:
             hint = (
                 "You must specify an operator class for the range type or define a default operator class for the "
