@@ -277,7 +277,7 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
 
 
 def _is_referenced(environment: DdlEnvironment, index: Index) -> bool:
-    tables = (each for each in environment.draft.catalog.objects.values() if isinstance(each, Table))
+    tables = (each for each in environment.draft.catalog.mentioning(index.oid) if isinstance(each, Table))
     return any(each.kind == "f" and each.index == index.oid for table in tables for each in table.constraints)
 
 
