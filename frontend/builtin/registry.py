@@ -58,6 +58,9 @@ HSTORE_ASSIGNMENT = "hstore assignment()"
 SAMPLE_LIMIT, SAMPLE_DRAW = "sample limit()", "sample draw()"
 """The pseudo-functions of TABLESAMPLE, which check its arguments and choose its rows."""
 
+PSEUDO_FUNCTIONS = frozenset({IDENTITY_VALUE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_DRAW})
+"""The keys of `SCALARS` that are not in pg_proc."""
+
 COLLATION_KEY = "collation_key(anyelement)"
 """The pseudo-function that gives a value's key under a collation (`frontend.sql.binder.collations`)."""
 COLLATION_KEYS = f"{COLLATION_KEY} of each element"

@@ -16,7 +16,7 @@ import psycopg
 
 import frontend.sql.functions
 from frontend.builtin import procs as builtin_procs
-from frontend.builtin.registry import IDENTITY_VALUE, SCALARS
+from frontend.builtin.registry import PSEUDO_FUNCTIONS, SCALARS
 from frontend.types.oids import INET
 from frontend.types.registry import type_by_name, type_by_oid
 from tests.frontend.sql.functions.comparison import Argument, Outcome, ours
@@ -56,7 +56,7 @@ def shared_functions() -> list[str]:
     in_extensions = {
         builtin_procs.signature_of(proc) for procs in builtin_procs.extension_procs().values() for proc in procs
     }
-    return [signature for signature in SCALARS if signature not in later | qualified | in_extensions | {IDENTITY_VALUE}]
+    return [signature for signature in SCALARS if signature not in later | qualified | in_extensions | PSEUDO_FUNCTIONS]
 
 
 def call_sql(signature: str, arguments: Sequence[Argument]) -> str:

@@ -10,7 +10,7 @@ import psycopg
 
 import frontend.sql.functions
 from frontend.builtin import procs, registry
-from frontend.builtin.registry import IDENTITY_VALUE
+from frontend.builtin.registry import PSEUDO_FUNCTIONS
 from frontend.types import oids
 from tests.oracle import Oracle
 
@@ -53,7 +53,7 @@ def test_registered_signatures_exist_with_their_kind() -> None:
         (registry.SET_RETURNING, "f", True),
     ):
         for signature in table:
-            if signature == IDENTITY_VALUE:
+            if signature in PSEUDO_FUNCTIONS:
                 continue
             proc = procs.proc_by_signature(signature)
             assert proc is not None, f"{signature} is not in pg_proc"
