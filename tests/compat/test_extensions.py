@@ -28,7 +28,7 @@ def session(boreal: Server) -> Iterator[Connection]:
     name = f"extensions_{random.randrange(10**9)}"
     with boreal.connect() as connection:
         connection.execute(f"CREATE SCHEMA {name}; SET search_path = {name}")
-        for extension in ("pgcrypto", "uuid-ossp", "pg_trgm", "citext", "unaccent", "hstore", "ltree"):
+        for extension in ("pgcrypto", "uuid-ossp", "pg_trgm", "citext", "unaccent", "hstore", "ltree", "bloom"):
             connection.execute(f'CREATE EXTENSION "{extension}"')
         yield connection
         connection.execute("RESET ROLE")

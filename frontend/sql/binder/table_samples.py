@@ -1,6 +1,6 @@
 """Binding of TABLESAMPLE, as plan nodes above the scan of the whole table and its row-level security.
 
-    BERNOULLI, SYSTEM   Limit(no limit; checks the arguments) ◀── Filter(draws a number for each row) ◀── scan
+    BERNOULLI, SYSTEM   Limit(OFFSET NULL; checks arguments) ◀── Filter(draws a number for each row) ◀── scan
     SYSTEM_ROWS         Limit(count) ◀── Sort(by a random number) ◀── scan
 
 There are no pages, so SYSTEM is BERNOULLI. The Limit also keeps the statement's own conditions above the sample.
@@ -45,7 +45,7 @@ def bind_sample(query: Query, source: TableSource, node: ast.TableSample) -> Cal
         raise SqlError("0A000", f"tablesample method {name} does not support REPEATABLE", position=position)
     note_call(binding, Candidate(handler, ()), (), position)
     binding.functions.add(handler.oid)
-    with query.clause("functions in FROM"):
+    with query.clause("function in FROM"):
         size = to_specific(
             binding, bind(query, node.arguments[0]), oids.INT8 if counts_rows else oids.FLOAT4, "TABLESAMPLE"
         )
@@ -63,9 +63,9 @@ def bind_sample(query: Query, source: TableSource, node: ast.TableSample) -> Cal
     return partial(_filtered, draw, count)
 
 
-def _filtered(draw: logical.Expression, count: logical.Expression, scan: logical.Plan) -> logical.Plan:
+def _filtered(draw: logical.Expression, check: logical.Expression, scan: logical.Plan) -> logical.Plan:
     kept = logical.Filter(columns=scan.columns, input=scan, condition=draw)
-    return logical.Limit(columns=scan.columns, input=kept, count=count, offset=None)
+    return logical.Limit(columns=scan.columns, input=kept, count=None, offset=check)
 
 
 def _shuffled(

@@ -25,6 +25,7 @@ from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.publications import describe_entry
 from frontend.sql.system_catalog.relations import (
+    ACCESS_METHOD_OID,
     ATTRDEF_OID,
     BOUND_PREFIX,
     CLASS_OID,
@@ -583,6 +584,7 @@ _NAMED: dict[int, tuple[str, Callable[[int, Context], str | None]]] = {
     PROC_OID: ("function", object_names.procedure_to_text),
     NAMESPACE_OID: ("schema", object_names.schema_to_text),
     LANGUAGE_CLASS_OID: ("language", partial(_listed, "pg_language")),
+    ACCESS_METHOD_OID: ("access method", partial(_listed, "pg_am")),
     OPERATOR_CLASS_OID: ("operator class", partial(_listed, "pg_opclass")),
     OPERATOR_FAMILY_OID: ("operator family", partial(_listed, "pg_opfamily")),
     TEMPLATE_CLASS_OID: ("text search template", partial(_listed, "pg_ts_template")),

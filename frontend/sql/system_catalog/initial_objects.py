@@ -19,6 +19,7 @@ from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.sql.system_catalog.relations import (
+    ACCESS_METHOD_OID,
     CLASS_OID,
     EXTENSION_OID,
     NAMESPACE_OID,
@@ -33,7 +34,6 @@ from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
 
 PLPGSQL_EXTENSION_OID = 13002
-_ACCESS_METHOD_CLASS = 2601
 _DEFAULT_ACL_BASE = 0x80000000
 PLPGSQL = EXTENSIONS["plpgsql"]
 _CLASSES = {"schema": NAMESPACE_OID, "relation": CLASS_OID, "function": PROC_OID}
@@ -109,7 +109,7 @@ def extension_members(context: Context) -> Iterator[Row]:
             yield (class_oid, row[0], 0, EXTENSION_OID, extension.oid, 0, "e")
     for name, oid in EXTENSION_METHODS.values():
         if name in context.catalog.extensions:
-            yield (_ACCESS_METHOD_CLASS, oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "e")
+            yield (ACCESS_METHOD_OID, oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "e")
     for extension in context.catalog.extensions.values():
         for _, type_oid in EXTENSIONS[extension.name].types:
             if type_oid in context.catalog.objects:

@@ -74,6 +74,7 @@ ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3
     name: oid for name, (_, oid) in EXTENSION_METHODS.items()
 }
 """The OID of each access method in pg_am."""
+ACCESS_METHOD_OID = 2601
 OPERATOR_CLASS_OID = 2616
 OPERATOR_FAMILY_OID = 2753
 
