@@ -45,6 +45,7 @@ def bind_sample(query: Query, source: TableSource, node: ast.TableSample) -> Cal
         raise SqlError("0A000", f"tablesample method {name} does not support REPEATABLE", position=position)
     note_call(binding, Candidate(handler, ()), (), position)
     binding.functions.add(handler.oid)
+    sets_before = len(query.set_returning)
     with query.clause("function in FROM"):
         size = to_specific(
             binding, bind(query, node.arguments[0]), oids.INT8 if counts_rows else oids.FLOAT4, "TABLESAMPLE"
@@ -52,6 +53,8 @@ def bind_sample(query: Query, source: TableSource, node: ast.TableSample) -> Cal
         seed = [
             to_specific(binding, bind(query, each), oids.FLOAT8, "REPEATABLE") for each in [node.repeatable] if each
         ]
+    if len(query.set_returning) > sets_before:
+        raise SqlError("42804", "argument of TABLESAMPLE must not return a set", position=node.arguments[0].position)
     if not counts_rows and is_volatile((size, *seed)):
         raise unsupported("a volatile argument of TABLESAMPLE", position=position)
     random = call_by_name(binding, "random", (), [])
