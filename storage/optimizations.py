@@ -60,6 +60,8 @@ class Switches:
         implied_predicates: a partial index serves conditions that do not repeat its predicate. They imply it.
         inverted_index_scans: a GIN index proposes rows. Its operator class knows the operator; the condition is tested
             again.
+        distance_scans: a spatial index returns rows in the order of their distance. The order is ascending with NULLs
+            last, and the other operand is a point or cube that does not depend on the row.
         skipped_rechecks: a text search by an expression index does not compute the expression again. The query has only
             & and | of lexemes without weights, and all their posting lists were read.
         or_scans: an OR reads the union of several paths. Each arm has a path; the condition is tested again.
@@ -192,6 +194,9 @@ class Switches:
             tables. After any error there, the row engine runs it.
         measured_costs: a repeated query goes to DuckDB without first spending its time in the row engine again. It has
             the same plan and parameters, and DuckDB has answered it within the last minute.
+        vector_indexes: ORDER BY a distance with a LIMIT reads the rows that an `hnsw` or `ivfflat` index proposes. The
+            query has no effects. As in pgvector, a near row may be missed, so this switch can change results.
+        vector_kernels: NumKong computes the sums of a distance. Its result is certain to round to the same float4.
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
         password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
             and stored verifier are the same.
@@ -229,6 +234,7 @@ class Switches:
     compound_bounds: bool = True
     implied_predicates: bool = True
     inverted_index_scans: bool = True
+    distance_scans: bool = True
     skipped_rechecks: bool = True
     or_scans: bool = True
     ordered_scans: bool = True
@@ -307,6 +313,8 @@ class Switches:
     extended_fast_path: bool = True
     optimistic_execution: bool = True
     columnar_queries: bool = True
+    vector_indexes: bool = True
+    vector_kernels: bool = True
     measured_costs: bool = True
     forking: bool = True
     password_cache: bool = True

@@ -77,7 +77,10 @@ _LINEAR = """
     intarray.intset_subtract intarray.intset_union_elem intarray.sort intarray.subarray intarray.uniq
     json_to_tsvector jsonb_to_tsvector setweight(tsvector,char) to_tsvector ts_headline tsvector_concat
     vector.array_to_vector vector.cosine_distance vector.inner_product vector.l1_distance vector.l2_distance
-    vector.vector_negative_inner_product
+    vector.vector_negative_inner_product vector.halfvec_negative_inner_product vector.vector_to_halfvec
+    vector.halfvec_to_vector vector.binary_quantize vector.subvector vector.l2_normalize
+    area box circle dist_polyp dist_ppoly npoints path point poly_contain poly_contain_pt poly_contained poly_overlap
+    polygon pt_contained_poly
     collation_key
 """
 

@@ -38,6 +38,14 @@ CREATE INDEX ON article (day, id);
 CREATE INDEX ON article (title);
 CREATE INDEX ON article (score) WHERE score > 900
 """
+_EMBEDDINGS = """
+CREATE EXTENSION IF NOT EXISTS vector;
+CREATE TABLE IF NOT EXISTS embedding AS SELECT i AS id,
+    ARRAY(SELECT sin(i * j) FROM generate_series(1, 384) j)::vector(384) AS v FROM generate_series(1, 1500) i;
+CREATE INDEX IF NOT EXISTS embedding_id ON embedding (id);
+CREATE INDEX IF NOT EXISTS embedding_v ON embedding USING hnsw (v vector_cosine_ops)
+"""
+_NEAREST = "SELECT id FROM embedding ORDER BY v <=> (SELECT v FROM embedding WHERE id = {category}) LIMIT 10"
 
 
 def load(connection: Connection) -> None:
@@ -281,6 +289,12 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "implied_predicates": sql("range within a partial index", "SELECT id FROM article WHERE score > 995"),
     "inverted_index_scans": sql("articles with a tag", "SELECT id FROM article WHERE tags @> ARRAY[{category}::int]"),
+    "distance_scans": sql(
+        "nearest 10 of 20,000 points",
+        "SELECT id FROM spot ORDER BY at <-> point({category}, 50) LIMIT 10",
+        "CREATE TABLE spot (id int PRIMARY KEY, at point); CREATE INDEX ON spot USING gist (at); "
+        "INSERT INTO spot SELECT i, point(i * 37 % 499, i % 101) FROM generate_series(1, 20000) i",
+    ),
     "skipped_rechecks": sql(
         "text search through an expression index",
         "SELECT id FROM note WHERE to_tsvector('english', body) @@ to_tsquery('english', 'n' || {category})",
@@ -476,6 +490,8 @@ WORKLOADS: dict[str, Workload] = {
         _UNDERESTIMATED,
         f"SET boreal.analytics = always; {_UNDERESTIMATED}; RESET boreal.analytics",
     ),
+    "vector_indexes": sql("the 10 nearest of 1,500 vectors", _NEAREST, _EMBEDDINGS),
+    "vector_kernels": sql("the 10 nearest of 1,500 vectors, exactly", _NEAREST.replace("<=>", "<->"), _EMBEDDINGS),
     "forking": sql(
         "regular expression over a long text",
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",
@@ -489,7 +505,7 @@ WORKLOADS: dict[str, Workload] = {
 SHARED_NODES = (
     "spilling",  # first, while the node with all switches on has used little memory
     "or_to_in_list date_comparisons cte_inlining anti_joins negation_pushdown one_time_filters repeated_limits "
-    "prefix_scans inverted_index_scans hashed_lists partial_catalogs bulk_values bulk_foreign_keys",
+    "prefix_scans inverted_index_scans distance_scans hashed_lists partial_catalogs bulk_values bulk_foreign_keys",
     "or_factoring implied_predicates converted_keys incremental_sort min_max_scans catalog_lookups hash_lookups "
     "lateral_flattening hashed_subqueries numeric_cache row_counts narrow_updates late_keys",
     "or_side_conditions compound_bounds or_scans ordered_groups hashed_exists precompiled_patterns "

@@ -335,6 +335,18 @@ def test_columns_are_built_when_they_pay_and_end_with_the_node() -> None:
         wait_until(lambda: not Path(f"/proc/{process}/maps").exists() or not Path(f"/proc/{process}/maps").read_text())
 
 
+def test_a_table_that_gains_a_child_includes_its_rows(server: Server) -> None:
+    query = "select count(*), sum(n) from forebear"
+    with closing(Session(server.dsn)) as session:
+        session.execute("create table forebear (n int); insert into forebear values (1), (2)")
+        assert on_columns(session, query) == [(2, 3)]
+        session.execute("create table heir (s text, n int); insert into heir values ('', 10)")
+        session.execute("alter table heir inherit forebear")
+        assert on_columns(session, query) == [(3, 13)]
+        assert on_columns(session, query.replace("from", "from only")) == [(2, 3)]
+        session.execute("drop table forebear cascade")
+
+
 def saved_files(server: Server) -> list[Path]:
     """Return the Parquet files whose descriptions have been written."""
     files = (server.data / "columns").glob("*.parquet")
@@ -526,3 +538,10 @@ def test_tpch(oracle_dsn: str) -> None:
 def test_the_fork_server_of_the_service_does_not_import_duckdb() -> None:
     program = "import sys, deploy.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_geometric_values_are_left_to_the_row_engine(session: Session) -> None:
+    session.execute("alter table t add at point default '(1,2)'")
+    assert on_columns(session, SUM) == [(1000, 1000)]
+    assert on_rows(session, "select sum(at[1]) from t where at <@ box '(0,0),(2,2)'", "") == [(2000,)]
+    assert on_rows(session, "select count(*) from t where point(id, n) <@ circle '(0,1),3'", "") == [(3,)]

@@ -43,6 +43,8 @@ COLUMNS = [
     ("timestamptz", "2026-01-31 12:00:00.000001+01", "TIMESTAMP WITH TIME ZONE", "2026-01-31 11:00:00.000001+00"),
     ("time", "23:59:59.5", "TIME", "23:59:59.5"),
     ("interval", "-1 mon 0.000001 s", "VARCHAR", "P-1MT0.000001S"),
+    ("point", "(1.5,2)", "VARCHAR", "(1.5,2)"),
+    ("box[]", "{(1,1),(0,0);NULL}", "VARCHAR[]", "['(1,1),(0,0)', NULL]"),
     ("int[]", "{1,NULL}", "INTEGER[]", "[1, NULL]"),
     ("numeric[]", "{1.5,2}", "DECIMAL(38,1)[]", "[1.5, 2.0]"),
     ("bool[]", "{t}", "BOOLEAN[]", "[true]"),
@@ -111,6 +113,14 @@ def test_an_export_is_complete_or_fails(server: Server, tmp_path: Path) -> None:
     assert result.exit_code == 1
     assert "row-level security" in result.output
     assert not (tmp_path / "export.json").exists()
+
+
+def test_a_child_table_is_not_exported_with_its_parent(server: Server, tmp_path: Path) -> None:
+    with server.connect() as connection:
+        connection.execute("create table heir () inherits (empty); insert into heir values (1), (2)")
+        output = export(server, tmp_path, "-t", "empty", "-t", "heir").output
+        connection.execute("drop table heir")
+    assert output == "public.empty: 0 rows\npublic.heir: 2 rows\n"
 
 
 @soak

@@ -56,6 +56,9 @@ asked tsquery DEFAULT 'a & !b:*', language regconfig DEFAULT 'german', path json
 CREATE INDEX page_words ON page USING gist (words);
 CREATE INDEX page_body ON page USING gin (to_tsvector('english', body));
 INSERT INTO page VALUES ('The Häuser''s owners');
+CREATE TABLE site (at point, plots box[], reach circle, EXCLUDE USING gist (reach WITH &&));
+CREATE INDEX site_at ON site USING spgist (at kd_point_ops);
+INSERT INTO site VALUES ('(1.5,NaN)', '{(0,0),(1,2);(3,3),(4,4)}', '<(1,2),3>');
 CREATE TABLE empty ();
 INSERT INTO empty DEFAULT VALUES;
 CREATE TYPE mood AS ENUM ('sad', 'so so', 'it''s fine');
@@ -116,6 +119,25 @@ ALTER TABLE kind DISABLE TRIGGER whole, ENABLE REPLICA TRIGGER named;
 COMMENT ON TRIGGER named ON kind IS 'does nothing';
 """
 
+
+INHERITANCE = """
+CREATE SCHEMA heirs;
+SET search_path = heirs;
+CREATE TABLE action (
+    id serial PRIMARY KEY, name text NOT NULL DEFAULT 'x' CHECK (name <> ''), n int CHECK (n > 0) NO INHERIT,
+    twice int GENERATED ALWAYS AS (n * 2) STORED
+);
+CREATE TABLE dated (day date DEFAULT '2026-01-01', n int);
+CREATE TABLE link (url text, name text DEFAULT 'link', PRIMARY KEY (id)) INHERITS (action, dated);
+CREATE TABLE page (CONSTRAINT action_name_check CHECK (name <> '')) INHERITS (link);
+CREATE TABLE joined (day date, n int NOT NULL);
+ALTER TABLE joined INHERIT dated;
+ALTER TABLE ONLY page ALTER day DROP DEFAULT, ALTER url SET NOT NULL;
+ALTER TABLE dated ADD CHECK (day > '2000-01-01') NOT VALID;
+CREATE VIEW own AS SELECT a.id, l.url FROM ONLY action a, link l;
+INSERT INTO action (n) VALUES (1);
+INSERT INTO page (n, url) VALUES (-1, 'u');
+"""
 
 PARTITIONS = """
 CREATE SCHEMA parted;
@@ -208,7 +230,7 @@ def dump(target: Oracle | Server, *arguments: str) -> str:
 def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
     run("psql", oracle, "--quiet", "--set=ON_ERROR_STOP=1", script=SCHEMA)
     original = dump(oracle, "--schema=dumped")
-    assert original.count("\nCOPY ") == 7
+    assert original.count("\nCOPY ") == 8
     run("psql", boreal, "--quiet", "--set=ON_ERROR_STOP=1", script=f"DROP SCHEMA IF EXISTS dumped CASCADE;\n{original}")
     restored = dump(boreal, "--schema=dumped")
     assert not "\n".join(
@@ -219,7 +241,9 @@ def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
 
 
 @pytest.mark.parametrize(
-    ("schema", "statements"), [("parted", PARTITIONS), ("coded", ROUTINES)], ids=["partitions", "routines"]
+    ("schema", "statements"),
+    [("parted", PARTITIONS), ("heirs", INHERITANCE), ("coded", ROUTINES)],
+    ids=["partitions", "inheritance", "routines"],
 )
 def test_created_or_restored(boreal: Server, oracle: Oracle, schema: str, statements: str) -> None:
     """The dump is the same whether Boreal has run the original statements, or has restored PostgreSQL's dump."""

@@ -93,7 +93,7 @@ REFUSED: dict[str, list[str]] = {
         "SELECT pg_read_file('x')",
         "SELECT pg_ls_dir('.')",
     ],
-    "Table inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
+    "Temporary tables that inherit from permanent ones": ["CREATE TEMP TABLE i () INHERITS (page_t)"],
     "User-defined base types, and direct calls of input and output functions such as `tsvectorout`": [
         "CREATE TYPE b (INPUT = f, OUTPUT = g)",
         "SELECT tsvectorout('a')",
@@ -104,7 +104,11 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1) PARTITION BY LIST (a)",
     ],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
-    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION cube"],
+    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis"],
+    "`NEW.ctid` and `OLD.ctid` in triggers": [
+        "CREATE FUNCTION x() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM NEW.ctid; END'; CREATE TABLE x (a int);"
+        "CREATE TRIGGER x AFTER INSERT ON x FOR EACH ROW EXECUTE FUNCTION x(); INSERT INTO x VALUES (1)"
+    ],
     "Large objects": ["SELECT lo_create(0)"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
     "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [
@@ -130,8 +134,7 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Basic regular expressions (BREs)": ["SELECT 'a' ~ '(?b)a'"],
     "Variable-width lookbehind in regular expressions": ["SELECT 'ab' ~ '(?<=a+)b'"],
-    "Geometric types, `xml` and `money`": [
-        "CREATE TABLE x (a point)",
+    "The types `xml` and `money`": [
         "CREATE TABLE x (a xml)",
         "CREATE TABLE x (a money)",
     ],

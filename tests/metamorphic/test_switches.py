@@ -44,12 +44,15 @@ insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, 
 from generate_series(1, 3000) i;
 create index on t (a); create index on t (s); create index on t using gin (tags);
 create index on t (d) where b > 3; create index on t using gin (to_tsvector('simple', s));
+create index on t using gist (point(a, b));
 create table u (id int primary key, a int not null, b int);
 insert into u select i, i, i % 3 from generate_series(1, 20) i;
 create table unread (id int primary key, b int);
 insert into unread select i, i from generate_series(1, 1000) i;
 create table p (id int) partition by list (id);
 create table p1 partition of p for values in (1); create table p2 partition of p default;
+create extension vector; create table e as select id, array[id, 1]::vector(2) as v from t;
+create index on e using hnsw (v vector_l2_ops);
 analyze t; analyze u
 """
 
@@ -85,6 +88,7 @@ CHANGES_CODE = {
     "list_scans": "select a from t where id in (1, 2)",
     "prefix_scans": "select a from t where s like 'v123%'",
     "inverted_index_scans": "select a from t where tags @> array[1]",
+    "distance_scans": "select id from t order by point(a, b) <-> '(3.1,2.2)' limit 2",
     "skipped_rechecks": "select a from t where to_tsvector('simple', s) @@ 'v7'",
     "or_scans": "select b from t where id = 7 or a = 1",
     "ordered_scans": "select id from t order by id desc limit 2",
@@ -184,6 +188,8 @@ WITNESSES = {
         "set boreal.analytics = always",
         "select a, sum(b) from c group by a",
     ),
+    "vector_indexes": ("VectorStore.search", "select id from e order by v <-> '[7,1]' limit 1"),
+    "vector_kernels": ("_certain", "select v <-> '[7,1]' from e where id = 3"),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("PlanService._plan_lifted", "select b from c where id = 1"),

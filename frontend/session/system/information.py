@@ -224,6 +224,11 @@ class SessionInformation:
         return (yield from self._client.services.columns.serve(request, self._client.tasks))
 
     @waits_in_node
+    def search_vectors(self, question: Any) -> Steps[Any]:
+        """Return the answer of the node's `VectorStore` to a question."""
+        return (yield from self._client.services.vectors.search(question, self._client.tasks))
+
+    @waits_in_node
     def end_lsn(self) -> Steps[int]:
         """Return the LSN of the end of this node's journal."""
         return (yield from self._client.slots.end())
@@ -243,7 +248,7 @@ class SessionInformation:
                 hint="Grant the role INSERT, UPDATE or DELETE on a table, or the REPLICATION attribute.",
             )
         if is_transactional:
-            if client.block.modes.as_of is not None:
+            if client.block.is_historical:
                 raise SqlError(
                     "25006",
                     "cannot execute pg_logical_emit_message() in a transaction that reads a historical snapshot",
@@ -285,7 +290,7 @@ class SessionInformation:
         if len(payload.encode()) >= PAYLOAD_BYTES_MAX:
             raise SqlError("22023", "payload string too long")
         client = self._client
-        if client.block.modes.as_of is not None:
+        if client.block.is_historical:
             raise SqlError("25006", "cannot execute NOTIFY in a transaction that reads a historical snapshot")
         queue_notification(
             client.block.current(),

@@ -17,6 +17,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
     ColumnarScan,
+    DistanceOrder,
     HashJoin,
     HashLookup,
     NestedLoop,
@@ -26,6 +27,7 @@ from frontend.sql.plan.physical import (
     VirtualPath,
     recheck_conditions,
 )
+from frontend.sql.plan.vector_search import VectorScan, VectorSearch
 from frontend.sql.plan.walk import conjunction, conjuncts
 from frontend.sql.planner.optimizer import Planner
 from frontend.sql.planner.partitions import expanded
@@ -96,7 +98,7 @@ class PlanDescriber:
             return self._node(expanded(plan.input, conjuncts(plan.condition)))
         if isinstance(plan, logical.Filter):
             return self._filter(plan)
-        if isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys):
+        if isinstance(plan, VectorSearch) or (isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys)):
             return self._node(plan.input)
         if isinstance(plan, logical.With):
             return self._with(plan)
@@ -413,7 +415,8 @@ class PlanDescriber:
         found["Alias"] = plan.alias or plan.table.name
         if not isinstance(path, AccessPath) or (path.full and path.index is None and not path.reverse):
             return found
-        if path.search or path.arms:
+        order = next((item for item in path.search if isinstance(item, DistanceOrder)), None)
+        if (path.search or path.arms) and order is None:
             condition = self._all_of(plan, path.conditions)
             plans = [self._bitmap(plan, path)]
             return found | {"Node Type": "Bitmap Heap Scan", "Recheck Cond": condition, "Plans": plans}
@@ -422,6 +425,10 @@ class PlanDescriber:
         found["Index Name"] = path.index.name if path.index is not None else self._primary_name(plan)
         if path.conditions:
             found["Index Cond"] = self._all_of(plan, path.conditions)
+        if isinstance(plan, VectorScan):
+            found["Order By"] = self._texts.condition(plan.distance, walk.produced_columns(plan))
+        if order is not None:
+            found["Order By"] = self._all_of(plan, [order.distance])
         return found
 
     def _pushdown(self, plan: logical.Scan) -> Node:

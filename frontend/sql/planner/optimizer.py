@@ -65,8 +65,10 @@ from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.partitions import expanded
 from frontend.sql.planner.probes import Probes
 from frontend.sql.planner.rewrite import push, rewrite
+from frontend.sql.planner.spatial_order import paths_by_distance
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
+from frontend.sql.planner.vector_search import DistanceKey, vector_scan, with_vector_search
 from frontend.types import oids
 from frontend.types.collators import same_order
 from storage import optimizations
@@ -104,11 +106,11 @@ def plan(
     planner.learn(rewritten)
     if probes is not None:
         rewritten = match_index_expressions(rewritten, planner.index_expressions(), probes)
+    planner.hides_rows = hides_rows = any(item.security for item in walk.find(statement.plan, logical.Filter))
     physical = planner.physical(rewritten)
     finished = with_one_time_filters(physical) if planner.has_one_time_filter and ENABLED.one_time_filters else physical
     if optimizations.check_plans:
         invariants.check(statement.plan, finished)
-    hides_rows = any(item.security for item in walk.find(statement.plan, logical.Filter))
     return replace(statement, plan=finished, cost=planner.cost(physical).total, hides_rows=hides_rows)
 
 
@@ -173,6 +175,9 @@ def _is_present(expression: logical.Expression) -> logical.NullTest:
 
 class Planner(JoinPlanner):
     """The planner for one statement."""
+
+    hides_rows = True
+    """Whether the statement has a security barrier."""
 
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         super().__init__(catalog, statistics, probes)
@@ -495,6 +500,8 @@ class Planner(JoinPlanner):
             keys = self.expressions(source.keys)
             if not isinstance(planned, logical.Sort) or planned.keys != keys:  # the limit detects ties by these keys
                 planned = PresortedSort(columns=source.columns, input=planned, keys=keys, presorted=len(keys))
+        if type(planned) is logical.Sort and planned.keys[0].expression.type == oids.FLOAT8:
+            planned = with_vector_search(self, node, planned, self._ordered)
         plans: list[logical.Plan] = [replace(node, input=planned, count=count, offset=offset)]
         cut = self._cut(node)
         if cut is not None:
@@ -688,10 +695,13 @@ class Planner(JoinPlanner):
         keys: Sequence[logical.SortKey],
         wanted: float | None,
     ) -> logical.Plan | None:
+        if type(keys[0]) is DistanceKey:
+            return vector_scan(self, scan, conditions, keys[0].expression)
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
+        nearest = paths_by_distance(scan, conditions, keys, rows, self, hides_rows=self.hides_rows) if wanted else ()
+        plans = [self.with_path(scan, conditions, item.path, item.answered) for item in nearest]
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
-        plans = []
         own = produced_columns(scan)
         for shape in self.shapes(scan):
             if not implies_index_predicate(shape, conditions, own, self):
@@ -704,6 +714,8 @@ class Planner(JoinPlanner):
                 path = replace(path, rows=rows)
             answered = candidate.answered if candidate is not None else shape.predicate
             plans.append(self.with_path(scan, conditions, path, answered))
+        if len(plans) == 1:
+            return plans[0]
 
         def cost(plan: logical.Plan) -> float:
             return self.cost(plan).partial(1.0 if wanted is None else min(wanted / max(self.rows(plan), 1.0), 1.0))

@@ -89,7 +89,7 @@ _VALUE = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*"|\bvalue\b""")
 
 def _with_short_types(context: Context, text: str) -> str:
     names = {}
-    for item in context.catalog.types:
+    for item in context.catalog.types if any(_CAST_TO_QUALIFIED.findall(text)) else ():
         qualified = qualified_name(context.catalog, item)
         if qualified in text:
             names[qualified] = type_text(context, item.oid)
@@ -337,7 +337,7 @@ def key_definition(context: Context, table: Table, part: KeyPart, method: str, *
     text = _key_text(context, table, part, readable=readable)
     if part.collation:
         text += f" COLLATE {written_collation(context.catalog, part.collation, context.search_path)}"
-    if part.operator_class:
+    if part.written_class:
         text += f" {_operator_class_text(context, part, method)}"
     if part.descending:
         text += " DESC"

@@ -25,7 +25,9 @@ from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import indexes, table_rewrite
 from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
+    CatalogObject,
     Column,
     Constraint,
     Index,
@@ -52,13 +54,14 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
     table = environment.draft.catalog.table(table_oid)
     same = next((constraint for constraint in table.constraints if constraint.name == node.name), None)
     if same is not None:
-        check = node.expression if fresh and same.parent and node.kind == "check" else None
-        text = check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text
-        catalog = environment.draft.catalog
-        if text and meaning_in(catalog, table, text) == meaning_in(catalog, table, same.expression):
-            environment.context.notice("00000", f'merging constraint "{node.name}" with inherited definition')
-            return
-        raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')
+        if node.kind != "check" or node.expression is None or (same.is_local and not (fresh and same.parent)):
+            raise _exists(table, same)
+        text = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None).text
+        validated = fresh or not node.not_valid
+        added = msgspec.structs.replace(same, expression=text, no_inherit=node.no_inherit, validated=validated)
+        merge_check(environment, table, same, added)
+        environment.draft.put(with_replaced(table, msgspec.structs.replace(same, is_local=True)))
+        return
     match node.kind:
         case "primary key" | "unique":
             yield from _add_key(environment, table, node, fresh)
@@ -70,6 +73,31 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
             yield from _add_foreign_key(environment, table, node, fresh)
         case _:
             raise unsupported(f"{node.kind} constraint")
+
+
+def _exists(table: Table, constraint: Constraint) -> SqlError:
+    return SqlError("42710", f'constraint "{constraint.name}" for relation "{table.name}" already exists')
+
+
+def is_same_check(catalog: Catalog, table: Table, found: Constraint, check: Constraint) -> bool:
+    """Check whether a constraint of the table is a check that means the same as `check` does for the table's rows."""
+    meanings = [meaning_in(catalog, table, each.expression) for each in (found, check)]
+    return found.kind == "c" and meanings[0] == meanings[1]
+
+
+def merge_check(environment: DdlEnvironment, table: Table, found: Constraint, added: Constraint) -> None:
+    """Let a child's constraint serve as a new check of the same name. Raise 42710 or 42P17 if it cannot."""
+    if not is_same_check(environment.draft.catalog, table, found, added):
+        raise _exists(table, found)
+    for is_wrong, kind in (
+        (found.no_inherit, "non-inherited"),
+        (added.no_inherit, "inherited"),
+        (added.validated and not found.validated, "NOT VALID"),
+    ):
+        if is_wrong:
+            message = f'constraint "{found.name}" conflicts with {kind} constraint on relation "{table.name}"'
+            raise SqlError("42P17", message)
+    environment.context.notice("00000", f'merging constraint "{found.name}" with inherited definition')
 
 
 def with_constraint(table: Table, constraint: Constraint) -> Table:
@@ -91,9 +119,17 @@ def with_validated(table: Table, constraint: Constraint) -> Table:
 
 def choose_name(environment: DdlEnvironment, table: Table, addition: str | None, label: str) -> str:
     """Generate a constraint name. Like PostgreSQL, avoid the names of all table constraints in the schema."""
-    tables = [item for item in environment.draft.catalog.all_of(Table) if item.schema == table.schema]
-    taken = {constraint.name for item in tables for constraint in item.constraints}
-    return names.choose_name(table.name, addition, label, taken.__contains__)
+    catalog = environment.draft.catalog
+
+    def is_taken(name: str) -> bool:
+        key = table.schema, name
+        return any(key in _constraint_names(item) for item in catalog.candidates(_constraint_names, [key]))
+
+    return names.choose_name(table.name, addition, label, is_taken)
+
+
+def _constraint_names(item: CatalogObject) -> list[tuple[int, str]]:
+    return [(item.schema, each.name) for each in item.constraints] if isinstance(item, Table) else []
 
 
 # ── keys ────────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -204,8 +240,8 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
         raise SqlError("55000", f'index "{found.name}" does not belong to table "{table.name}"')
     if not found.valid:
         raise SqlError("55000", f'index "{found.name}" is not valid', position=node.position)
-    if node.deferrable:
-        raise unsupported("DEFERRABLE constraint USING INDEX", position=node.position)
+    if node.deferrable and (found.parent or _is_referenced(environment, found)):
+        raise unsupported("making the index of a foreign key or partitioned index DEFERRABLE", position=node.position)
     detail = "Cannot create a primary key or unique constraint using such an index."
     if not found.unique:
         raise SqlError("42809", f'"{found.name}" is not a unique index', detail=detail)
@@ -228,12 +264,21 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
     if primary and found.nulls_not_distinct:
         raise SqlError("42P16", "primary keys cannot use NULLS NOT DISTINCT indexes")
     constraint_oid = environment.draft.new_oid(table.oid)
-    index = msgspec.structs.replace(found, name=name, constraint=constraint_oid, primary_added_later=primary)
+    index = msgspec.structs.replace(
+        found, name=name, constraint=constraint_oid, primary_added_later=primary, immediate=not node.deferrable
+    )
     changed = with_constraint(table, _key_constraint(index, node))
     environment.draft.put(with_not_null(changed, index) if primary else changed, index)
     if primary:
         columns = [table.columns[number - 1] for number in sorted({part.number for part in found.key})]
         yield from table_rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
+    if node.deferrable:  # its entries have the format of a non-unique index
+        yield from indexes.rebuild_index(environment, index.oid, concurrently=False)
+
+
+def _is_referenced(environment: DdlEnvironment, index: Index) -> bool:
+    tables = (each for each in environment.draft.catalog.objects.values() if isinstance(each, Table))
+    return any(each.kind == "f" and each.index == index.oid for table in tables for each in table.constraints)
 
 
 # ── exclusion constraints ───────────────────────────────────────────────────────────────────────────────────────────

@@ -41,8 +41,8 @@ from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
-from storage.catalog.type_oids import LTREE, form_of
+from storage.catalog.objects import SPATIAL_CLASSES, Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
+from storage.catalog.type_oids import CUBE, CUBE_OID, LTREE, form_of
 from storage.encoding import keys
 
 KEY_COLUMNS_MAX = 32
@@ -129,18 +129,21 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
             else []
         )
         shown = f"{name}({','.join(types)})"
-        if name not in ("=", "<>", "&&", "-|-"):
+        if name not in ("=", "<>", "&&", "-|-", "~=", "?#", "?-", "?|"):
             detail = "Only commutative operators can be used in exclusion constraints."
             raise SqlError("42809", f"operator {shown} is not commutative", detail=detail)
         is_range = bool(default_operator_class(part.type, "gist"))
-        if name != "=" and (index.method in ("btree", "hash") or (is_range and name == "<>")):
+        is_member = name == "=" or not (index.method in ("btree", "hash") or (is_range and name == "<>"))
+        if (spatial_type := SPATIAL_CLASSES.get(part.operator_class or "")) is not None:
+            is_member = name in ("&&", "=" if spatial_type == CUBE_OID else "~=")
+        if not is_member:
             family = operator_family_name(environment.draft.catalog, part, index.method)
             raise SqlError(
                 "42809",
                 f'operator {shown} is not a member of operator family "{family}"',
                 detail="The exclusion operator must be related to the index operator class for the constraint.",
             )
-        if not keys.is_indexable(part.type) or part.operator_class == "gist_trgm_ops":
+        if not (spatial_type or keys.is_indexable(part.type)) or part.operator_class == "gist_trgm_ops":
             raise unsupported(f"an exclusion constraint with operator {shown}")
 
 
@@ -219,9 +222,14 @@ def _structure(catalog: Catalog, method: IndexMethod, parts: Sequence[KeyPart]) 
     """Choose how to store an index whose access method Boreal does not implement itself.
 
     A B-tree answers the comparisons that BRIN, and GiST on scalar types, are used for. An inverted index answers
-    pattern searches, containment, and the equality on any columns that Bloom is used for. Nothing speeds up the search
-    for overlapping ranges or networks, and keys cannot hold tsvector or tsquery, so such an index has no entries.
+    spatial and pattern searches, containment, and the equality on any columns that Bloom is used for. Nothing speeds up
+    the search for overlapping ranges or networks, and keys cannot hold tsvector or tsquery, so such an index has no
+    entries.
     """
+    others = [part for part in parts if part.operator_class not in SPATIAL_CLASSES]
+    if len(others) < len(parts):
+        has_items = all(keys.is_indexable(part.type) or form_of(part.type) == oids.TSVECTOR for part in others)
+        return "inverted" if has_items else "none"
     has_keys = all(keys.is_indexable(part.type) for part in parts)
     if method not in ("gist", "spgist", "bloom"):
         return "none" if method in VECTOR_METHODS or not (has_keys or method == "gin") else ""
@@ -265,7 +273,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
         element = ast.IndexElement(
             name=after.columns[part.number - 1].name if part.expression is None else None,
             expression=None if part.expression is None else tree_of(part.expression),
-            opclass=[part.operator_class] if part.operator_class else [],
+            opclass=[part.written_class] if part.written_class else [],
             descending=part.descending,
             nulls_first=part.nulls_first,
         )
@@ -384,7 +392,7 @@ def key_part(
     catalog, options = environment.draft.catalog, dict[str, str]()
     if method in VECTOR_METHODS:
         operator_class = vector_indexes.checked_class(catalog, element, method, type_oid, typmod)
-    else:
+    elif (operator_class := _spatial_class(catalog, element, type_oid, method)) is None:
         operator_class, options = _operator_class(catalog, element, type_oid, method)
         if not keys.is_indexable(type_oid) and (needs_keys or form_of(type_oid) not in _SEARCH_TYPES):
             use = "a constraint or partition key" if needs_keys else f"a {method.replace('btree', 'B-tree')} index"
@@ -403,6 +411,19 @@ def key_part(
         locale=_key_locale(environment, element, method, collation, type_oid),
         class_options=tuple(options.items()),
     )
+
+
+def _spatial_class(catalog: Catalog, element: ast.IndexElement, type_oid: int, method: IndexMethod) -> str | None:
+    """Return the name of the element's operator class if it is one of `SPATIAL_CLASSES`, and otherwise None."""
+    base = Types(catalog).base(type_oid)[0]
+    if base not in SPATIAL_CLASSES.values() or method == "btree":
+        return None
+    if name := _operator_class(catalog, element, base, method)[0]:
+        return name if name in SPATIAL_CLASSES else None
+    if (added := extension_class(catalog, None, base, method)) is not None:
+        return added.name if added.name in SPATIAL_CLASSES else None
+    default = default_operator_class(base, method)
+    return str(next(row[2] for row in system_facts.builtin_rows("pg_opclass") if row[0] == default))
 
 
 def _key_locale(
@@ -428,8 +449,8 @@ def _operator_class(
     types = Types(catalog)
     default, base = extension_class(catalog, None, type_oid, method), types.base(type_oid)[0]
     if not element.opclass:
-        # ltree has its representation in common with types that have other operator classes.
-        is_foreign = form_of(base) == LTREE and method != "hash"
+        # ltree and cube have their representations in common with types that have other operator classes.
+        is_foreign = form_of(base) == CUBE or (form_of(base) == LTREE and method != "hash")
         if default is None and (is_foreign or not default_operator_class(types.plain(type_oid), method)):
             raise vector_indexes.no_default_class(types.name(type_oid), method)
         return None, {}

@@ -17,7 +17,7 @@ from frontend.sql.ddl.table_parts.sequences import restarted
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table
-from storage.catalog.partitions import ancestors, subtree
+from storage.catalog.partitions import ancestors, with_descendants
 
 
 @executes(ast.Truncate)
@@ -34,7 +34,7 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
                 "cannot truncate only a partitioned table",
                 hint="Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly.",
             )
-        chosen.update({each.oid: each for each in subtree(catalog, table)})
+        chosen.update({each.oid: each for each in ([table] if target.only else with_descendants(catalog, table))})
     waiting = list(chosen.values())
     while waiting:
         table = waiting.pop(0)
@@ -57,7 +57,7 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
         names.require_no_pending(environment, table, "TRUNCATE")
     owned: list[Sequence] = []
     if node.restart_identity:
-        owned = [item for item in catalog.all_of(Sequence) if item.owned_by_table in chosen]
+        owned = [item for oid in chosen for item in catalog.owned_sequences(oid)]
         for sequence in owned:
             principal.require_owner(sequence)
     queue = EventQueue()
