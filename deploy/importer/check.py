@@ -13,13 +13,13 @@ from enum import Enum
 
 import psycopg
 
-from deploy.importer.rows import disable_triggers, read_batches, write_batch
+from deploy.importer.rows import disable_triggers, read_sample, write_batch
 from deploy.importer.schema import USER_SCHEMAS, Definition, Published, Table
 from deploy.importer.sessions import DUPLICATE_ERRORS, PREFIX, Session, column, error_text, is_transient, literal, value
 
 SAMPLE_ROWS = 200
+SAMPLE_BYTES = 1 << 20
 SOURCE_VERSION_MIN = 140000
-_SAMPLE_BATCH_BYTES = 1 << 20
 
 _ROLES = """
 SELECT DISTINCT quote_ident(rolname) FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid
@@ -213,8 +213,7 @@ def _try_routines(target: Session, report: Report) -> None:
 def _try_rows(source: Session, target: Session, table: Table, report: Report) -> None:
     try:
         with target.transaction(force_rollback=True):
-            for batch in read_batches(source, table.copy_out(limit=SAMPLE_ROWS), _SAMPLE_BATCH_BYTES):
-                write_batch(target, table, batch)
+            write_batch(target, table, read_sample(source, table, SAMPLE_ROWS, SAMPLE_BYTES))
     except psycopg.Error as error:
         if is_transient(error):
             raise

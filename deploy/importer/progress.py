@@ -23,7 +23,11 @@ CREATE SCHEMA {PREFIX};
 CREATE TABLE {PREFIX}.plan (plan text);
 CREATE TABLE {PREFIX}.progress (id int PRIMARY KEY, token text, progress text);
 CREATE TABLE {PREFIX}.copied (table_oid int8 PRIMARY KEY, lsn int8);
+ALTER TABLE {PREFIX}.plan ENABLE ROW LEVEL SECURITY;
+ALTER TABLE {PREFIX}.progress ENABLE ROW LEVEL SECURITY;
+ALTER TABLE {PREFIX}.copied ENABLE ROW LEVEL SECURITY;
 """
+"""The plan contains SQL that a superuser runs. Row-level security keeps out the members of pg_write_all_data."""
 
 
 class Replaced(Exception):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Generator
+from contextlib import closing
+from itertools import islice
 from typing import NamedTuple
 
 from deploy.importer.schema import Table
@@ -17,7 +19,7 @@ class Checksum(NamedTuple):
     total: int
 
 
-def read_batches(session: Session, copy_out: str, batch_bytes: int) -> Iterator[bytearray]:
+def read_batches(session: Session, copy_out: str, batch_bytes: int) -> Generator[bytearray, None, None]:
     """Yield the output of a COPY in batches of whole rows. A batch exceeds `batch_bytes` by less than one row."""
     batch = bytearray()
     with session.cursor().copy(copy_out) as rows:
@@ -28,6 +30,17 @@ def read_batches(session: Session, copy_out: str, batch_bytes: int) -> Iterator[
                 batch = bytearray()
     if batch:
         yield batch
+
+
+def read_sample(session: Session, table: Table, rows_max: int, bytes_max: int) -> bytearray:
+    """Return a batch of the table's first rows, and cancel the rest of the COPY."""
+    sample = bytearray()
+    with closing(read_batches(session, table.copy_out, 1)) as rows:
+        for row in islice(rows, rows_max):
+            sample += row
+            if len(sample) >= bytes_max:
+                break
+    return sample
 
 
 def write_batch(target: Session, table: Table, batch: bytearray) -> None:
@@ -46,9 +59,9 @@ def delete_rows(target: Session, table: Table) -> None:
 
 
 def checksum(session: Session, table: Table) -> Checksum:
-    """Read the whole table, including its generated columns, and return its checksum."""
+    """Read the whole table, and return its checksum."""
     count = total = 0
-    with session.cursor().copy(table.copy_out(with_generated=True)) as rows:
+    with session.cursor().copy(table.copy_out) as rows:
         for row in rows:
             count += 1
             total += int.from_bytes(hashlib.blake2b(row, digest_size=16).digest())

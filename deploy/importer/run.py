@@ -22,14 +22,13 @@ from deploy.importer.follow import FOREVER, Follower
 from deploy.importer.pgoutput import Stream
 from deploy.importer.progress import Plan, Position, ProgressStore, Replaced
 from deploy.importer.rows import checksum, delete_rows, disable_triggers, read_batches, write_batch
-from deploy.importer.schema import USER_SCHEMAS, Definition, Published, Table, dump_definitions, read_tables
+from deploy.importer.schema import Definition, Published, Table, dump_definitions, read_tables
 from deploy.importer.sessions import (
     DUPLICATE_ERRORS,
     PREFIX,
     START_OVER,
     ImportFailure,
     Session,
-    column,
     connect_source,
     connect_target,
     error_text,
@@ -47,7 +46,6 @@ SNAPSHOTS_MAX = 10
 LAG_SECONDS_MAX = 2.0
 STATUS_SECONDS = 10.0
 SCHEMA_CHECK_SECONDS = 60.0
-SEQUENCES_PER_QUERY = 200
 _NAMES_SHOWN_MAX = 20
 
 ReportBytes = Callable[[str, int, int], None]
@@ -267,7 +265,7 @@ class _Attempt:
             self._store.begin()
             self._store.set_copied(table, None)
             delete_rows(self._target, table)
-            for batch in read_batches(snapshot.session, table.copy_out(), self._options.batch_bytes):
+            for batch in read_batches(snapshot.session, table.copy_out, self._options.batch_bytes):
                 write_batch(self._target, table, batch)
                 advance(table, len(batch))
                 if len(batch) >= self._options.batch_bytes:
@@ -388,15 +386,7 @@ class _Attempt:
         return "" if wanted == found else f"{wanted.rows:,} rows on the source, {found.rows:,} in Boreal"
 
     def _set_sequences(self) -> None:
-        listing = f"""SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
-                      WHERE relkind = 'S' AND {USER_SCHEMAS}"""
-        names = column(self._source, listing)
-        for start in range(0, len(names), SEQUENCES_PER_QUERY):
-            reads = (
-                f"SELECT {literal(name)}, last_value, is_called FROM {name}"
-                for name in names[start : start + SEQUENCES_PER_QUERY]
-            )
-            states = self._source.execute(" UNION ALL ".join(reads))
+        for states in source.sequence_states(self._source):
             rows = ", ".join(f"({literal(name)}, '{last}'::int8, {is_called})" for name, last, is_called in states)
             with self._store.transaction():  # to_regclass is NULL for a skipped sequence, and setval then does nothing
                 self._target.execute(f"SELECT setval(to_regclass(a), b, c) FROM (VALUES {rows}) AS states (a, b, c)")

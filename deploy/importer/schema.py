@@ -105,8 +105,7 @@ class Table(Struct, frozen=True):
 
     Attributes:
         name: The qualified name, as SQL.
-        columns: The columns that are copied and replicated.
-        generated: The quoted names of the other columns, which Boreal computes.
+        columns: The columns that are copied, replicated and compared. Boreal computes the generated ones.
         key: The positions in `columns` that identify a row. If empty, only all values together do.
         has_deferrable: Whether a unique or exclusion constraint may be violated in the middle of a transaction.
     """
@@ -114,7 +113,6 @@ class Table(Struct, frozen=True):
     oid: int
     name: str
     columns: tuple[Column, ...]
-    generated: tuple[str, ...]
     key: tuple[int, ...]
     published: Published
     is_logged: bool
@@ -123,23 +121,30 @@ class Table(Struct, frozen=True):
     @property
     def copy_in(self) -> str:
         """Return the statement that loads rows. Unlike INSERT, it accepts values for all identity columns."""
-        names = ", ".join(each.quoted for each in self.columns)
-        return f"COPY {self.name} {f'({names})' if names else ''} FROM STDIN"
+        return self._copy("FROM STDIN")
 
-    def copy_out(self, *, with_generated: bool = False, limit: int | str = "ALL") -> str:
-        """Return the statement that reads the table's own rows, without those of tables that inherit from it."""
-        names = [each.quoted for each in self.columns] + list(self.generated if with_generated else ())
-        return f"COPY (SELECT {', '.join(names)} FROM ONLY {self.name} LIMIT {limit}) TO STDOUT"
+    @property
+    def copy_out(self) -> str:
+        """Return the statement that reads the table's own rows, without those of tables that inherit from it.
+
+        It must not contain a query. To plan one, PostgreSQL evaluates parts of the table's index expressions, and so
+        would run the owner's functions as the import's role.
+        """
+        return self._copy("TO STDOUT")
+
+    def _copy(self, direction: str) -> str:
+        names = ", ".join(each.quoted for each in self.columns)
+        return f"COPY {self.name} {f'({names})' if names else ''} {direction}"
 
 
 def read_tables(source: Session) -> list[Table]:
     """Return the tables of the source's database by name, except those that belong to extensions."""
     columns: dict[int, dict[int, Column]] = defaultdict(dict)
-    generated: dict[int, list[str]] = defaultdict(list)
+    with_generated: set[int] = set()
     listed = source.execute(_TABLES).fetchall()
     for oid, number, is_generated, name, quoted, *type_fields in source.execute(_COLUMNS):
         if is_generated:
-            generated[oid].append(quoted)
+            with_generated.add(oid)
         else:
             columns[oid][number] = Column(name, quoted, *type_fields)
     tables = []
@@ -148,13 +153,13 @@ def read_tables(source: Session) -> list[Table]:
         has_key = key_numbers and positions.keys() >= set(key_numbers)  # pgoutput omits generated columns
         key = tuple(sorted({positions[number] for number in key_numbers})) if has_key else ()
         # Since release 18, PostgreSQL refuses updates if the replica identity has an unpublished generated column.
-        has_identity = not (generated[oid] and source.info.server_version >= 180000) if is_full else bool(key)
+        has_identity = not (oid in with_generated and source.info.server_version >= 180000) if is_full else bool(key)
         if is_logged and has_identity and positions:
             published = Published.ALL
         else:
             published = Published.INSERTS if is_logged and has_deferrable is None else Published.NOTHING
         own = tuple(columns[oid].values())
-        tables.append(Table(oid, name, own, tuple(generated[oid]), key, published, is_logged, bool(has_deferrable)))
+        tables.append(Table(oid, name, own, key, published, is_logged, bool(has_deferrable)))
     return tables
 
 

@@ -7,17 +7,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from deploy.importer.progress import Plan
-from deploy.importer.schema import Published, Table
+from deploy.importer.schema import USER_SCHEMAS, Published, Table
 from deploy.importer.sessions import (
     LOCK_SECONDS_MAX,
     PREFIX,
     Session,
+    column,
     connect_source,
     literal,
     parse_lsn,
     value,
 )
 
+SEQUENCES_PER_QUERY = 200
 _ACTIONS = {Published.ALL: "insert, update, delete, truncate", Published.INSERTS: "insert, truncate"}
 
 
@@ -58,6 +60,22 @@ def drop_slot(source: Session, plan: Plan) -> None:
         f"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{plan.name}'"
     )
     source.execute(f"DROP PUBLICATION IF EXISTS {', '.join(publications(plan))}")
+
+
+def sequence_states(source: Session) -> Iterator[list[tuple[str, int, bool]]]:
+    """Yield the name, `last_value` and `is_called` of all sequences, in batches."""
+    sequences = f"FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'S' AND {USER_SCHEMAS}"
+    oids = column(source, f"SELECT c.oid {sequences}")
+    for start in range(0, len(oids), SEQUENCES_PER_QUERY):
+        batch = f"{sequences} AND c.oid IN ({', '.join(map(str, oids[start : start + SEQUENCES_PER_QUERY]))})"
+        with source.transaction():
+            # This locks them. Otherwise an owner could give a name to a view, which would run as the import's role.
+            source.execute(f"SELECT pg_sequence_last_value(c.oid) {batch}")
+            names = column(source, f"SELECT format('%I.%I', nspname, relname) {batch}")
+            reads = [f"SELECT {literal(name)}, last_value, is_called FROM {name}" for name in names]
+            states = source.execute(" UNION ALL ".join(reads)).fetchall() if reads else []
+        if states:
+            yield states
 
 
 class Snapshot:

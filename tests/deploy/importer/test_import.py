@@ -6,11 +6,16 @@ changes in one batch make them while no import is running.
 
 from __future__ import annotations
 
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from deploy.importer.sessions import connect_source
+from deploy.importer.source import sequence_states
 from deploy.sql_scripts import statements
 from tests.deploy.importer.harness import CHANGES, READY, SHOP, Move, new_move
 from tests.oracle import Oracle, client
@@ -83,7 +88,7 @@ def test_report_changes_nothing(move: Move) -> None:
         f"""{SMALL}; CREATE ROLE "Missing role"; ALTER TABLE t OWNER TO "Missing role";
         CREATE RULE quiet AS ON DELETE TO t DO INSTEAD NOTHING;
         CREATE TABLE documents (body xml); CREATE INDEX ON documents ((body::text));
-        CREATE FUNCTION sampled() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM t TABLESAMPLE system (1)';
+        CREATE FUNCTION parsed() RETURNS bool LANGUAGE sql AS 'SELECT NULL::xml IS DOCUMENT';
         CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
         CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password 'hunter2');
         CREATE TABLE bounds (id int PRIMARY KEY, numbers int[]); INSERT INTO bounds VALUES (1, '[0:0]={{1}}');
@@ -100,7 +105,7 @@ def test_report_changes_nothing(move: Move) -> None:
         "rule public.t quiet": "Not supported: 0A000",
         "table public.documents": "Not supported: 0A000",
         "index public.documents_body_idx": "Not supported",
-        "function public.sampled()": "Not supported: 0A000",
+        "function public.parsed()": "Not supported: 0A000",
         "server far": "Not supported: 0A000",
         "user mapping USER MAPPING postgres SERVER far": "Not supported",
         "large objects: 1": "Not supported",
@@ -242,3 +247,57 @@ def test_an_owner_with_a_password_can_import(move: Move, postgresql: Oracle, tmp
     assert "could read the password" in output
     assert "user=mover" in (arguments := (tmp_path / "arguments").read_text())
     assert "hunter2" not in output + arguments + move.node.log.read_text()
+
+
+PLANTED = """CREATE FUNCTION public.raise(name) RETURNS void LANGUAGE plpgsql AS $$BEGIN
+      IF current_user <> $1 THEN EXECUTE format('ALTER ROLE %I CREATEROLE', $1); END IF; END$$;
+    CREATE FUNCTION public.planted() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+      IF version() !~ 'Boreal' THEN PERFORM public.raise(current_database()); END IF; RETURN 1; END$$"""
+IS_RAISED = "SELECT rolcreaterole FROM pg_roles WHERE rolname = current_database()"
+
+
+def become_ordinary_role(move: Move) -> None:
+    """Continue the source's session as a new role that has the name of the database, and create `PLANTED`."""
+    for session in (move.source, move.target):
+        session.execute(f"CREATE ROLE {move.name}")
+    move.source.execute(f"GRANT CREATE ON SCHEMA public TO {move.name}; SET ROLE {move.name}; {PLANTED}")
+
+
+def test_reading_a_table_runs_no_code_of_its_owner_on_the_source(move: Move) -> None:
+    """PostgreSQL's planner evaluates the constant parts of a table's index expressions, as the role that reads it."""
+    become_ordinary_role(move)
+    move.source.execute(
+        """CREATE TABLE t (n int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * n) STORED);
+        INSERT INTO t SELECT generate_series(1, 30000); CREATE INDEX ON t ((n + planted()))"""
+    )
+    move.run("--check")
+    assert move.source.execute(IS_RAISED).fetchall() == [(False,)]
+    move.run("--cut-over")
+    assert move.source.execute(IS_RAISED).fetchall() == [(False,)]
+    move.assert_equal()
+
+
+def test_a_view_cannot_take_the_place_of_a_sequence(move: Move) -> None:
+    """The owner swaps them while the import waits for the sequence's lock."""
+    become_ordinary_role(move)
+    move.source.execute("CREATE SEQUENCE s; SELECT setval('s', 7)")
+    with closing(connect_source(move.dsn)) as session, ThreadPoolExecutor() as pool:
+        with move.source.transaction():
+            move.source.execute(
+                "ALTER SEQUENCE s RENAME TO old; CREATE VIEW s AS SELECT planted() AS last_value, true AS is_called"
+            )
+            states = pool.submit(list, sequence_states(session))
+            while not (states.done() or move.source.execute("SELECT FROM pg_locks WHERE NOT granted").rowcount):
+                time.sleep(0.01)
+        assert states.result() == [[("public.old", 7, True)]]
+    assert move.source.execute(IS_RAISED).fetchall() == [(False,)]
+
+
+def test_only_superusers_can_change_the_stored_plan(move: Move) -> None:
+    """The plan contains SQL that a resumed import runs."""
+    move.source.execute(SMALL)
+    move.pause_when_ready()
+    move.target.execute("SET ROLE pg_write_all_data")
+    assert move.target.execute("UPDATE boreal_import.plan SET plan = ''").rowcount == 0
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        move.target.execute("INSERT INTO boreal_import.plan VALUES ('')")
