@@ -604,7 +604,8 @@ _EARTHDISTANCE = AvailableExtension(
         "earth",
         "{cube}.cube CONSTRAINT not_point CHECK ({cube}.cube_is_point(VALUE)) "
         "CONSTRAINT not_3d CHECK ({cube}.cube_dim(VALUE) <= 3) "
-        "CONSTRAINT on_surface CHECK (abs({cube}.cube_distance(VALUE, '(0)') / 6378168 - 1) < 1e-6)",
+        "CONSTRAINT on_surface CHECK "  # Every call matches exactly, so that no other role's overload can take it over.
+        "(pg_catalog.abs({cube}.cube_distance(VALUE, '(0)'::{cube}.cube) / 6378168 - 1) < 1e-6)",
     ),),
 )  # fmt: skip
 

@@ -451,3 +451,16 @@ def test_drop_owned_drops_extensions(boreal: Server, oracle: Oracle) -> None:
             admin.execute("DROP OWNED BY sec_group")
         admin.execute("DROP OWNED BY sec_group CASCADE")
         assert admin.execute("SELECT extname FROM pg_extension").fetchall() == [("plpgsql",)]
+
+
+def test_a_planted_overload_does_not_take_over_the_check_of_earth(boreal: Server, oracle: Oracle) -> None:
+    """The oracle lacks these extensions."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin = pair.connect().boreal
+        admin.connection.execute(
+            f"""{SETUP}; CREATE EXTENSION cube SCHEMA r; SET ROLE sec_reader;
+            CREATE FUNCTION r.cube_distance(r.cube, text) RETURNS float8 RETURN r.tell(6378168);
+            CREATE FUNCTION r.abs(float8) RETURNS float8 RETURN r.tell(0);
+            RESET ROLE; SET search_path = r, pg_catalog; CREATE EXTENSION earthdistance SCHEMA o"""
+        )
+        assert admin.run("SELECT '(6378168)'::o.earth::text") == (["('(6378168)',)"], None, frozenset())
