@@ -39,8 +39,10 @@ _PLAIN = (
 @cache
 def _leakproof_functions() -> frozenset[int]:
     names = [column.name for column in catalog_rows.catalog_relations()["pg_proc"].columns]
-    oid, flag = names.index("oid"), names.index("proleakproof")
-    return frozenset([row[oid] for row in catalog_rows.builtin_rows("pg_proc") if row[flag]])
+    oid, name, flag = map(names.index, ("oid", "proname", "proleakproof"))
+    declared = [row for row in catalog_rows.builtin_rows("pg_proc") if row[flag]]
+    # PostgreSQL's flag is wrong for the comparisons of areas and lengths, which can overflow.
+    return frozenset([row[oid] for row in declared if not row[name].startswith(("circle_", "lseg_"))])
 
 
 def is_leakproof(condition: logical.Expression) -> bool:

@@ -11,7 +11,7 @@ from itertools import product
 import psycopg
 import pytest
 
-from frontend.sql.planner.leakproof import COMPARISONS, _always_compares
+from frontend.sql.planner.leakproof import COMPARISONS, _always_compares, _leakproof_functions
 from frontend.types.registry import is_supported
 from tests.frontend.sql.functions.test_hostile_arguments import TEXTS
 from tests.server import Server
@@ -31,15 +31,30 @@ def test_leakproof_comparisons_never_fail() -> None:
 
     with Server() as node, node.connect(options="-c timezone=Pacific/Apia") as connection:
         operators = connection.execute(
-            "select oprname, oprleft, oprright, format_type(oprleft, -1), format_type(oprright, -1), proleakproof "
+            "select oprname, oprleft, oprright, format_type(oprleft, -1), format_type(oprright, -1), p.oid "
             "from pg_operator join pg_proc p on p.oid = oprcode where oprname = any(%s)",
             [list(COMPARISONS) if SOAK else ["<"]],
         ).fetchall()
-        for operator, *types, left, right, is_declared in operators:
+        for operator, *types, left, right, function in operators:
+            is_declared = function in _leakproof_functions()
             if all(is_supported(each) and (is_declared or _always_compares(each)) for each in types):
                 query = f"select count(a.v {operator} b.v) from {table(left)} a, {table(right)} b"
                 assert connection.execute(query.encode()).fetchone() != (0,), (left, right)
     assert table.cache_info().currsize > 20
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("kind", "huge"), [("circle", "0,0,1e200"), ("lseg", "-1e308,0,1e308,0")])
+def test_an_overflowing_size_does_not_reveal_a_hidden_row(kind: str, huge: str) -> None:
+    """PostgreSQL 16 declares these comparisons leakproof, and has this leak."""
+    with Server() as node, node.connect() as connection:
+        connection.execute(
+            f"create table t as select 2 id, '{huge}'::{kind} shape; "
+            "create view v with (security_barrier) as select * from t where id % 2 = 1".encode()
+        )
+        for operator in ("<", "<=", ">", ">=", "=", "<>"):
+            query = f"select from v where id >= 2 and shape {operator} '{huge}'"
+            assert connection.execute(query.encode()).fetchall() == []
 
 
 HIDDEN = """
