@@ -61,6 +61,9 @@ Derived = TypeVar("Derived")
 _MENTIONED_MIN = 1000
 _MENTION = re.compile(rb"(?<![0-9])[0-9]{4,10}(?![0-9])")
 """Matches the numbers from `_MENTIONED_MIN` on that are short enough to be OIDs."""
+_MENTIONS_MAX, _SEARCHED_BYTES_MAX = 200, 256 << 10
+"""A record with more numbers or bytes, such as one with a long comment, has only the key `_ANY_OID`."""
+_ANY_OID = -1
 
 
 class Catalog:
@@ -118,15 +121,15 @@ class Catalog:
     def _update_lookups(self, removed: Collection[CatalogObject], added: Collection[CatalogObject]) -> None:
         """Replace the lookups that these objects are in. Other catalogs may share the former ones."""
         changes: dict[str, dict[Any, Any]] = {}
-        members: dict[builtins.type, dict[tuple[int, str], list[Any]]] = {}
+        members: dict[builtins.type, dict[tuple[int, str], dict[int, Any]]] = {}
         for items, is_added in ((removed, False), (added, True)):
             for item in items:
                 entry = item if is_added else None
                 if isinstance(item, SchemaMember):
                     kind, name = type(item), (item.schema, item.name)
-                    named = members.setdefault(kind, {}).get(name, self.members(kind, *name))
-                    others = [each for each in named if each.oid != item.oid]
-                    members[kind][name] = sorted([*others, item], key=_oid_of) if is_added else others
+                    if name not in members.setdefault(kind, {}):
+                        members[kind][name] = {each.oid: each for each in self.members(kind, *name)}
+                    members[kind][name][item.oid] = entry
                     continue
                 for lookup, key in _lookup_keys(item):
                     changes.setdefault(lookup, {})[key] = entry
@@ -134,7 +137,8 @@ class Catalog:
             setattr(self, lookup, updated(getattr(self, lookup), entries))
         schema = self._schema_by_name.get("pg_temp")
         self.temporary_schema = schema if schema is not None and is_temporary(schema.oid) else None
-        for kind, lists in members.items():
+        for kind, named in members.items():
+            lists = {name: sorted(filter(None, by_oid.values()), key=_oid_of) for name, by_oid in named.items()}
             by_name = updated(self._members.get(kind, {}), {name: each or None for name, each in lists.items()})
             self._members = {**self._members, kind: by_name}
             if not any(lists.values()) and not by_name:
@@ -236,7 +240,7 @@ class Catalog:
 
     def _index(self, keys_of: KeysOf) -> Mapping[Hashable, set[int]]:
         index = self._indexes.get(keys_of)
-        if index is None or index.is_bloated(self.objects):
+        if index is None or index.is_bloated:
             index = self._indexes[keys_of] = KeyIndex(keys_of)
         index.cover(self.objects)
         return index.oids
@@ -255,7 +259,7 @@ class Catalog:
                 wanted.add(type_oids.array_of(item.oid))
         if min(wanted, default=_MENTIONED_MIN) < _MENTIONED_MIN:
             return sorted(self.objects.values(), key=_oid_of)
-        return self.candidates(_mentions, wanted)
+        return self.candidates(_mentions, [*wanted, _ANY_OID])
 
     def naming(self, words: Collection[str]) -> list[CatalogObject]:
         """Return, in OID order, the objects with one of these words in `unresolved_texts`, and possibly others."""
@@ -404,7 +408,9 @@ def _oid_of(item: CatalogObject) -> int:
 
 
 def _mentions(item: CatalogObject) -> set[int]:
-    return set(map(int, _MENTION.findall(msgspec.json.encode(item))))
+    text = msgspec.json.encode(item)
+    found = set(map(int, _MENTION.findall(text))) if len(text) <= _SEARCHED_BYTES_MAX else {_ANY_OID}
+    return found if len(found) <= _MENTIONS_MAX else {_ANY_OID}
 
 
 def _owning_table(item: CatalogObject) -> list[int]:

@@ -12,7 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from itertools import compress
 from operator import is_not
+from sys import getsizeof
 from typing import Any, TypeVar
+
+import msgspec
 
 from storage.catalog.objects import CatalogObject
 
@@ -26,6 +29,12 @@ COPIED_MAX = 1000
 
 CHANGES_MAX = 500
 """The number of changes beyond which an overlay becomes a plain dict again."""
+
+ENTRY_BYTES = 300
+"""The approximate memory of an entry or a record in a `KeyIndex`, apart from its key or its values."""
+
+SPARE_BYTES = 8 << 20
+"""By how much a `KeyIndex` may grow beyond twice its first size."""
 
 
 class MapOverlay(Mapping[Key, Value]):
@@ -116,27 +125,36 @@ class KeyIndex:
         oids: The OIDs by key. They are complete for each map of objects that was passed to `cover`.
     """
 
-    __slots__ = ("_added_count", "_covered", "_indexed", "_keys_of", "oids")
+    __slots__ = ("_bytes_max", "_covered", "_indexed", "_keys_of", "_size_bytes", "oids")
 
     def __init__(self, keys_of: KeysOf) -> None:
         self.oids: dict[Hashable, set[int]] = {}
         self._keys_of = keys_of
         self._covered: Mapping[int, CatalogObject] = {}
-        self._indexed: dict[int, CatalogObject] = {}  # lets a preempted `cover` continue where it has stopped
-        self._added_count = 0
+        self._indexed: dict[int, tuple[CatalogObject, int]] = {}  # with their sizes; lets a preempted `cover` continue
+        self._size_bytes = self._bytes_max = 0
 
-    def is_bloated(self, objects: Mapping[int, CatalogObject]) -> bool:
-        """Check whether the index has grown so far beyond one version that it should be built again."""
-        return self._added_count > 8 * (len(_parts(objects)[0]) + COPIED_MAX)
+    @property
+    def is_bloated(self) -> bool:
+        """Check whether the index has grown so far beyond its first version that it should be built again.
+
+        It also keeps the records and keys of rolled-back and temporary objects, which no other limit counts.
+        """
+        return 0 < self._bytes_max < self._size_bytes
 
     def cover(self, objects: Mapping[int, CatalogObject]) -> None:
         """Add the records of one version."""
         if objects is self._covered:
             return
         for oid in differing(objects, self._covered):
-            if (item := objects[oid]) is not self._indexed.get(oid):
+            known, known_bytes = self._indexed.get(oid, (None, 0))
+            if (item := objects[oid]) is not known:
                 for key in self._keys_of(item):
-                    self.oids.setdefault(key, set()).add(oid)
-                self._indexed[oid] = item
-                self._added_count += 1
+                    if oid not in (found := self.oids.setdefault(key, set())):
+                        self._size_bytes += ENTRY_BYTES + getsizeof(key)
+                        found.add(oid)
+                size_bytes = ENTRY_BYTES + len(msgspec.msgpack.encode(item))
+                self._indexed[oid] = item, size_bytes
+                self._size_bytes += size_bytes - known_bytes
         self._covered = objects
+        self._bytes_max = self._bytes_max or 2 * self._size_bytes + SPARE_BYTES

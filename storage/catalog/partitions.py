@@ -83,11 +83,14 @@ def inherited_from(catalog: Catalog, table: Table, part: Column | Constraint) ->
 
 def with_orphans_local(catalog: Catalog, child: Table) -> Table:
     """Return a child with the columns and checks that it no longer inherits from any parent marked as its own."""
+    parents = parents_of(catalog, child)
+    columns = {each.name for up in parents for each in up.columns if not each.dropped}
+    checks = {each.name for up in parents for each in up.constraints if each.kind == "c" and not each.no_inherit}
 
-    def kept(part: Part) -> Part:
-        return part if part.is_local or inherited_from(catalog, child, part) else replace(part, is_local=True)
+    def kept(parts: Sequence[Part], inherited: set[str]) -> tuple[Part, ...]:
+        return tuple([each if each.name in inherited else replace(each, is_local=True) for each in parts])
 
-    return replace(child, columns=tuple(map(kept, child.columns)), constraints=tuple(map(kept, child.constraints)))
+    return replace(child, columns=kept(child.columns, columns), constraints=kept(child.constraints, checks))
 
 
 def sole_copies(catalog: Catalog, table: Table, part: Part) -> list[tuple[Table, Part]]:
