@@ -72,6 +72,12 @@ def _secured(binding: StatementBinding, privileges: RequiredPrivileges) -> tuple
     return now, principal
 
 
+def require_all_rows(binding: StatementBinding, privileges: RequiredPrivileges) -> None:
+    """Raise 42501 if the policies of a table may hide some of its rows from the acting role."""
+    if (found := _secured(binding, privileges)) is not None:
+        raise SqlError("42501", f'row-level security of table "{found[0].name}" hides the keys of its rows')
+
+
 def _policies(table: Table, principal: Principal, command: str) -> _Policies:
     mine = [
         policy

@@ -168,6 +168,8 @@ class TableSource(Source):
 
     def require_row_keys(self) -> None:
         """Require the privileges for a value that reveals row keys. An inheritance child's key may be its own column."""
+        from frontend.sql.binder.row_security import require_all_rows
+
         assert self.privileges is not None
         self.privileges.select(logical.CTID)
         binding, shared = self.query.binding, {each.name for each in self.table.columns if not each.dropped}
@@ -175,7 +177,9 @@ class TableSource(Source):
             with_descendants(binding.catalog, self.table)[1:] if self.table.children and not self.is_only else ()
         ):
             if own := [number for number in child.row_key if child.columns[number - 1].name not in shared]:
-                binding.require(child, "r", self.query).selected.update(own)
+                privileges = binding.require(child, "r", self.query)
+                privileges.selected.update(own)
+                require_all_rows(binding, privileges)  # The child's policies do not apply to this scan.
 
     def build(self) -> logical.Plan:
         from frontend.sql.binder.row_security import barrier
