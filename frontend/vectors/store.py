@@ -25,9 +25,12 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.offload.child_process import ChildProcess
 from frontend.offload.tasks import until_done
+from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_test, row_values
 from frontend.sql.executor.vector_search import Candidates, Question
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.walk import conjunction, references
 from frontend.sql.planner.vector_search import indexed_vector
 from frontend.vectors import messages
@@ -495,10 +498,17 @@ class VectorStore:
 
 
 def _compile(catalog: Catalog, table: Table, index: Index) -> Callable[[bytes], bytes | str | None] | None:
-    """Build `_Loaded.vector_of`, or return None if the index's expressions need a session."""
+    """Build `_Loaded.vector_of`, or return None if the index needs a session, or a function that its owner lacks."""
     if (bound := indexed_vector(table, index, catalog)) is None:
         return None
     context, predicate = plain_context(catalog, table.owner), conjunction(bound.predicate)
+    try:
+        for text in filter(None, (index.key[0].expression, index.predicate)):
+            node = stored_expression(catalog, text)
+            called = bind_expression(node, catalog, STORED_PATH, context, "index expression", table=table)
+            check_functions(context, called.functions)
+    except SqlError:  # The rows that a search finds would reveal the function's results.
+        return None
     decode = heads_decoder(table.columns, references((bound.key, bound.predicate)))
     values_of = row_values(table, [bound.key], context)
     is_covered = None if predicate is None else row_test(table, [predicate], context)
