@@ -254,7 +254,8 @@ def test_the_node_calls_no_function_that_the_owner_may_not(plain: Database) -> N
     nearest = plain.nearest(is_indexed=False)
     [(guess,)] = plain.run(f"SELECT md5('{nearest[0]}')")
     plain.run(
-        f"""CREATE INDEX ON item USING hnsw (v vector_l2_ops) WHERE 1 / (md5(id::text) <> '{guess}')::int = 1 OR id >= 0;
+        f"""CREATE INDEX ON item USING hnsw (v vector_l2_ops)
+        WHERE 1 / (md5(id::text) <> '{guess}')::int = 1 OR id >= 0;
         ANALYZE item; ALTER TABLE item OWNER TO pg_monitor; REVOKE EXECUTE ON FUNCTION md5(text) FROM PUBLIC"""
     )
     try:

@@ -167,7 +167,7 @@ class TableSource(Source):
         return column
 
     def require_row_keys(self) -> None:
-        """Require the privileges for a value that reveals row keys. An inheritance child's key may be its own column."""
+        """Require the privileges for a value that reveals row keys. A child's key may be its own column."""
         from frontend.sql.binder.row_security import require_all_rows
 
         assert self.privileges is not None
