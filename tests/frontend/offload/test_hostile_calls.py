@@ -54,6 +54,9 @@ def test_a_long_call_times_out(node: WatchedNode, place: str) -> None:
         "CREATE INDEX ON marks (length(normalize(t)))",
         "CREATE INDEX CONCURRENTLY ON marks (length(normalize(t)))",
         "ALTER TABLE marks ADD CHECK (normalize(t) <> '')",
+        "SELECT FROM crosstab('SELECT g, 1, 1 FROM generate_series(1, 1e9::int) g') AS c (a int, b int)",
+        "SELECT FROM connectby('(SELECT g, g - 1 AS p FROM generate_series(1, 99999) g) t', 'g', 'p', '0', 0)"
+        " AS c (g int, p int, level int)",
         "DO $$BEGIN PERFORM crypt('a', gen_salt('bf', 30)); END$$",
         f"DO $$BEGIN LOOP BEGIN PERFORM normalize({MARKS}); EXCEPTION WHEN OTHERS THEN END; END LOOP; END$$",
     ],

@@ -121,7 +121,7 @@ def connectby(context: Context, table: str, key: str, parent: str, *rest: Any, c
     mismatch = SqlError(
         "42804", "invalid return type", detail="The columns are key, parent, level, branch and position."
     )
-    if given != [given[0], given[0], *wanted]:
+    if given[2:] != wanted or given[0] != given[1]:
         raise mismatch
     pending: list[tuple[Any, Any, tuple[str, ...]]] = [(start, None, ())]
     for serial in count(1):
