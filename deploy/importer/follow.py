@@ -19,7 +19,7 @@ from deploy.importer.sessions import START_OVER, ImportFailure, Session, literal
 
 BATCH_CHANGES_MAX = 20_000
 BATCH_SECONDS = 0.2
-"""How long a change waits for others, unless the batch is full earlier."""
+"""How long a change waits for others once the follower has caught up. Before that, only full batches are written."""
 IDLE_SAVE_SECONDS = 10.0
 """How often the position is stored while only other tables change, so that the source can discard its WAL."""
 KEYS_PER_DELETE = 2000
@@ -167,7 +167,8 @@ class Follower:
             else:
                 self._handle(message)
             is_full = self._pending_bytes >= self._batch_bytes or self._pending_changes >= BATCH_CHANGES_MAX
-            if is_full or (self._received is None and time.monotonic() >= self._due):
+            is_due = lsn == FOREVER and self._received is None and time.monotonic() >= self._due
+            if is_full or is_due:
                 self._write()
         if self._is_open:
             self._write()

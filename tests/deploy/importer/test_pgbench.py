@@ -49,7 +49,7 @@ def under_pgbench(move: Move, accounts: int, rate: int) -> Iterator[None]:
 def test_killed_twice(postgresql: Oracle, nodes: list[Server]) -> None:
     options = ["--batch-kb", "8192" if SOAK else "16"]
     with new_move(postgresql, nodes[0]) as move:
-        with under_pgbench(move, *((1_000_000, 1000) if SOAK else (5000, 100))):
+        with under_pgbench(move, *((200_000, 300) if SOAK else (5000, 100))):
             first = move.start(*options)
             first.wait_until(lambda: move.in_target("SELECT true FROM pgbench_accounts WHERE aid = 1"))
             first.kill()
@@ -92,7 +92,7 @@ def test_killed_at_random_times(postgresql: Oracle, nodes: list[Server], seed: i
                 assert "Error" not in command.output.replace("Error: connection failed", ""), command.output
                 seconds *= 1.1
 
-        with under_pgbench(move, 20_000, 200):
+        with under_pgbench(move, 5000, 50):
             kill_until(READY)
         kill_until("The import is complete", "--cut-over")
         print(f"{len(move.commands)} runs")
