@@ -61,7 +61,10 @@ def import_database(
     if check + cut_over + abort > 1:
         raise click.UsageError("use only one of --check, --cut-over and --abort")
     if find_spec("psycopg") is None:
-        raise CommandError("the import needs psycopg, which is not installed", "Install the extra boreal-db[import].")
+        raise CommandError(
+            "the import needs psycopg, which is not installed",
+            "Install the extra `import`, as in pipx install '.[import]'.",
+        )
     import psycopg
     from psycopg.conninfo import make_conninfo
 
@@ -88,7 +91,7 @@ def import_database(
         (run.check_only if check else run.abort if abort else run.run)(options)
     except psycopg.Error as error:
         context = f" ({error.diag.context.splitlines()[-1]})" if error.diag.context else ""
-        hint = f"Correct this, and run the command again. {_SLOT}"
+        hint = f"Correct this, and run the command again. {'' if check else _SLOT}".rstrip()
         raise CommandError(error_text(error) + context, hint) from None
     except KeyboardInterrupt:
         raise CommandError("the import was interrupted", f"Run the command again to resume. {_SLOT}") from None

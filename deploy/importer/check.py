@@ -32,6 +32,7 @@ _LOCALE = """
 SELECT coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text)
 FROM pg_database d WHERE datname = current_database()
 """
+_EXISTING = "These objects already exist in Boreal. Unless an earlier import has completed here, use an empty database."
 
 
 class Severity(Enum):
@@ -195,7 +196,7 @@ def _try_definition(target: Session, definition: Definition, report: Report) -> 
     elif (error := _attempt(target, definition.sql)) is None:
         report.definitions.append(definition)
     elif isinstance(error, DUPLICATE_ERRORS):
-        report.add(Severity.ERROR, "These objects already exist in Boreal. Use an empty database.", definition.title)
+        report.add(Severity.ERROR, _EXISTING, definition.title)
     else:
         report.add(Severity.UNSUPPORTED, error_text(error), definition.title)
 

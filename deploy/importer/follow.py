@@ -11,11 +11,13 @@ from __future__ import annotations
 import time
 from collections import Counter
 
+import psycopg
+
 from deploy.importer.pgoutput import Begin, Change, Commit, Keepalive, Message, Relation, Stream, Truncate, Unchanged
 from deploy.importer.pgoutput import Values as StreamedValues
 from deploy.importer.progress import Position, ProgressStore
 from deploy.importer.schema import Published, Table
-from deploy.importer.sessions import START_OVER, ImportFailure, Session, literal
+from deploy.importer.sessions import START_OVER, ImportFailure, Session, error_text, literal
 
 BATCH_CHANGES_MAX = 20_000
 BATCH_SECONDS = 0.2
@@ -28,6 +30,14 @@ FOREVER = 1 << 64
 _POLL_SECONDS = 0.02
 
 Row = tuple[str | None, ...]
+
+
+class RefusedValue(Exception):
+    """Boreal has refused a value in a change of `table`. The stream keeps it even if the row is corrected."""
+
+    def __init__(self, table: Table, error: psycopg.Error) -> None:
+        super().__init__(f"a changed row of {table.name} cannot be imported: {error_text(error)}")
+        self.table = table
 
 
 class NetChanges:
@@ -154,6 +164,7 @@ class Follower:
 
         Raises:
             ImportFailure: A table's columns have changed, or Boreal lacks a row.
+            RefusedValue: Boreal does not support a value.
         """
         deadline = time.monotonic() + seconds_max
         poll_seconds = BATCH_SECONDS if lsn == FOREVER else _POLL_SECONDS
@@ -215,8 +226,11 @@ class Follower:
 
     def _write(self) -> None:
         """Write the pending changes, and commit them with the position unless a constraint may be violated here."""
-        for changes in self._pending.values():
-            changes.write()
+        for oid, changes in self._pending.items():
+            try:
+                changes.write()
+            except (psycopg.NotSupportedError, psycopg.DataError) as error:
+                raise RefusedValue(self._tables[oid], error) from None
         self._pending, self._pending_bytes, self._pending_changes = {}, 0, 0
         if self._received is not None and self._has_deferrable:
             return

@@ -39,6 +39,7 @@ class Plan(Struct, frozen=True):
         digests: The title and digest of each definition on the source, including those that were skipped.
         source_tables: All tables of the source.
         skipped: The OIDs of the tables that Boreal does not support.
+        left_out: The titles of the definitions that Boreal does not support.
         steps: The definitions to create after the copy, in order.
         views: The materialized views, as in `Definition.name`, each after those that it reads.
         triggers: The statements that enable the triggers which are disabled until the cut-over.
@@ -49,6 +50,7 @@ class Plan(Struct, frozen=True):
     digests: frozenset[tuple[str, str]]
     source_tables: list[Table]
     skipped: frozenset[int]
+    left_out: frozenset[str]
     steps: list[Definition]
     views: list[str]
     triggers: list[str]

@@ -18,7 +18,7 @@ import psycopg
 
 from deploy.importer import progress, source
 from deploy.importer.check import Severity, check
-from deploy.importer.follow import FOREVER, Follower
+from deploy.importer.follow import FOREVER, Follower, RefusedValue
 from deploy.importer.pgoutput import Stream
 from deploy.importer.progress import Plan, Position, ProgressStore, Replaced
 from deploy.importer.rows import checksum, delete_rows, disable_triggers, read_batches, write_batch
@@ -49,6 +49,12 @@ STATUS_SECONDS = 10.0
 SCHEMA_CHECK_SECONDS = 60.0
 SEQUENCES_PER_QUERY = 200
 _NAMES_SHOWN_MAX = 20
+_STOPPED = "Until then nothing follows the source, and its slot keeps WAL."
+_WRITERS = f"""
+SELECT pid, datname, coalesce(extract(epoch FROM now() - xact_start)::int::text, '?') FROM pg_stat_activity
+WHERE backend_xid IS NOT NULL AND (xact_start < now() - interval '1 s') IS NOT FALSE
+ORDER BY xact_start LIMIT {_NAMES_SHOWN_MAX}
+"""
 
 ReportBytes = Callable[[str, int, int], None]
 """Takes the name of a progress bar, and the bytes that are done and expected."""
@@ -80,6 +86,10 @@ def _sessions(options: Options) -> Iterator[tuple[Session, Session]]:
 def check_only(options: Options) -> None:
     """Print the report. Raise ImportFailure if the import would not start."""
     with _sessions(options) as (origin, target):
+        if progress.exists(target):
+            raise ImportFailure(
+                "an import into this database has started", "Run the command without --check to resume."
+            )
         _make_plan(options, origin, target)
     options.say("The database can be imported.")
 
@@ -88,7 +98,12 @@ def abort(options: Options) -> None:
     """Stop the import, and remove its slot, publications and progress. The imported objects stay."""
     with _sessions(options) as (origin, target):
         if not progress.exists(target):
-            raise ImportFailure("this database of Boreal has no import", "Name the database with -d or --into.")
+            hint = "Name the database with -d or --into."
+            if slots := column(origin, f"SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^{PREFIX}'"):
+                hint += (
+                    f" If it was dropped, remove its slot ({_listed(set(slots))}) by hand: see docs/guides/import.md."
+                )
+            raise ImportFailure(f'the database "{target.info.dbname}" of Boreal has no import', hint)
         plan, token = _stored_plan(options, target), secrets.token_hex(8)
         progress.claim(target, token)
         source.drop_slot(origin, plan)
@@ -131,7 +146,8 @@ def run(options: Options) -> None:
 def _stored_plan(options: Options, target: Session) -> Plan:
     plan = progress.read_plan(target)
     if source.identify(options.source) != plan.source:
-        hint = f"Name the source with the system identifier and database {plan.source}, or another database of Boreal."
+        system, _, database = plan.source.partition("/")
+        hint = f'Name the database "{database}" of the server with the system identifier {system}, or another target.'
         raise ImportFailure("this database of Boreal has an import from another source", hint)
     return plan
 
@@ -139,7 +155,7 @@ def _stored_plan(options: Options, target: Session) -> Plan:
 def _make_plan(options: Options, origin: Session, target: Session) -> tuple[Plan, list[Definition]]:
     """Print the report, and return the plan and the definitions that precede the copy."""
     definitions, tables = dump_definitions(options.pg_dump, options.source), read_tables(origin)
-    options.say(f"Checking {len(definitions)} definitions and {len(tables)} tables.")
+    options.say(f'Checking {len(definitions)} definitions and {len(tables)} tables for "{target.info.dbname}".')
     report = check(origin, target, definitions, tables)
     for line in report.lines():
         options.say(line)
@@ -157,6 +173,7 @@ def _make_plan(options: Options, origin: Session, target: Session) -> tuple[Plan
         digests=frozenset((each.title, each.digest) for each in definitions),
         source_tables=tables,
         skipped=frozenset({table.oid for table in tables} - {table.oid for table in report.tables}),
+        left_out=frozenset({each.title for each in {*definitions} - {*report.definitions}}),
         steps=later,
         views=[each.name for each in report.definitions if each.kind == "MATERIALIZED VIEW"],
         triggers=[],
@@ -190,7 +207,7 @@ class _Attempt:
         """Run the remaining phases."""
         if self._store.progress.cut_over_us:
             self._say("The cut-over is complete.")
-            return self._finish(self._stack.enter_context(take_snapshot(self._options.source)))
+            return self._finish(self._stack.enter_context(self._snapshot()))
         try:
             started = time.monotonic()
             lsn = self._open_slot()
@@ -207,12 +224,25 @@ class _Attempt:
             if not self._options.cuts_over:
                 self._follow(follower)
             snapshot = self._cut_over(follower)
+        except RefusedValue as refused:
+            self._check_schema()
+            self._target.execute("ROLLBACK")
+            with self._store.transaction():  # a newer copy makes the follower skip the change
+                self._store.set_copied(refused.table, None)
+            hint = f"Correct the row on the source, and run the command again, which copies the table again. {_STOPPED}"
+            raise ImportFailure(str(refused), hint) from None
         except psycopg.Error as error:
             if not is_transient(error):
                 self._check_schema()  # DDL is the likely cause, for example a new label of an enum
             raise
         self._say(f"The cut-over took {time.monotonic() - started:.1f} s. The application can now use Boreal.")
         return self._finish(snapshot)
+
+    def _snapshot(self) -> AbstractContextManager[Snapshot]:
+        """Say which older transactions of the source a new snapshot must wait for, and return `take_snapshot`."""
+        for process, database, age_seconds in self._source.execute(_WRITERS):
+            self._say(f'Waiting for process {process} in "{database}", whose transaction began {age_seconds} s ago.')
+        return take_snapshot(self._options.source)
 
     def _open_slot(self) -> int:
         """Create the slot or take it over, and return the LSN at which the stream continues."""
@@ -239,7 +269,7 @@ class _Attempt:
         if not self._options.ignores_schema_changes:
             now = {(each.title, each.digest) for each in dump_definitions(self._options.pg_dump, self._options.source)}
             if changed := {title for title, _ in now ^ self._plan.digests}:
-                hint = "Undo the change, or repeat it in Boreal and continue with --ignore-schema-changes."
+                hint = f"Undo it, or repeat it in Boreal and add --ignore-schema-changes from now on. {_STOPPED}"
                 raise ImportFailure(f"the schema has changed on the source: {_listed(changed)}", hint)
 
     def _copy_tables(self) -> None:
@@ -250,7 +280,7 @@ class _Attempt:
         self._say(f"Copying {len(remaining)} of {len(self._plan.tables)} tables.")
         with self._bar("copy", remaining) as advance:
             for _ in range(SNAPSHOTS_MAX):
-                with take_snapshot(self._options.source) as snapshot:
+                with self._snapshot() as snapshot:
                     remaining = [table for table in remaining if not self._copy(snapshot, table, advance)]
                 if not remaining:
                     return
@@ -311,7 +341,7 @@ class _Attempt:
     def _rehearse(self, follower: Follower) -> None:
         """Catch up, and do everything that could make the cut-over fail, while the source is still in use."""
         self._say("Applying the changes since the copy.")
-        with take_snapshot(self._options.source) as snapshot:
+        with self._snapshot() as snapshot:
             self._catch_up(follower, snapshot.lsn)
             self._copy_unpublished(snapshot)
             self._build()  # foreign keys hold only now that all tables are at one snapshot
@@ -355,16 +385,16 @@ class _Attempt:
     def _cut_over(self, follower: Follower) -> Snapshot:
         """Make Boreal equal to the source, which must be idle. Return a snapshot of the source with the same rows."""
         self._check_schema()
-        with take_snapshot(self._options.source) as snapshot:
+        with self._snapshot() as snapshot:
             self._catch_up(follower, snapshot.lsn)
             self._copy_unpublished(snapshot)
         self._set_sequences()
         self._refresh_views()
         applied = follower.applied
-        final = self._stack.enter_context(take_snapshot(self._options.source))
+        final = self._stack.enter_context(self._snapshot())
         self._catch_up(follower, final.lsn)
         if follower.applied > applied:
-            hint = "Stop all writes to the source, and run the command again. The import is intact."
+            hint = f"Stop all writes to the source, and run the command again. {_STOPPED}"
             raise ImportFailure("the source was written to during the cut-over", hint)
         with self._store.transaction():
             for statement in self._plan.triggers:
@@ -424,7 +454,10 @@ class _Attempt:
                     differences.add(f"{table.name} ({difference or 'truncated or rewritten on the source'})")
                 advance(table, None)
         if differences:
-            hint = "Check whether the source was written to after the cut-over. --abort ends the import as it is."
+            hint = (
+                "A client may have written to Boreal before the cut-over, or to the source after it. Reconcile these "
+                "tables, or return to the source. --abort ends the import as it is."
+            )
             raise ImportFailure(
                 f"the contents of tables differ: {_listed(differences)}", hint if is_final else START_OVER
             )
@@ -438,6 +471,8 @@ class _Attempt:
             self._compare(snapshot, self._plan.tables)
             self._target.execute("COMMIT")
         self._store.drop()
+        if self._plan.left_out:
+            self._say(f"Not imported, because Boreal does not support them: {_listed(set(self._plan.left_out))}")
         self._say("The import is complete. The slot and the publications have been removed from the source.")
 
 

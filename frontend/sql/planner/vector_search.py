@@ -48,7 +48,8 @@ class IndexedVector(NamedTuple):
 
 
 @cache
-def _is_installed() -> bool:
+def is_installed() -> bool:
+    """Check whether this node has the extra `vectors`."""
     return find_spec("faiss") is not None
 
 
@@ -90,7 +91,7 @@ def with_vector_search(
     if first.descending or first.nulls_first or not indexes:
         return exact
     wanted, count = planner.wanted_rows(limit), row_count([limit.count, limit.offset])
-    if wanted is None or count is None or walk.has_effects(sort) or not (ENABLED.vector_indexes and _is_installed()):
+    if wanted is None or count is None or walk.has_effects(sort) or not (ENABLED.vector_indexes and is_installed()):
         return exact
     # Literals have become parameters, so an index's expressions may match only for some of their values.
     expressions = [each for bound in indexes for each in (bound.key, *bound.predicate)]

@@ -118,7 +118,9 @@ def test_report_changes_nothing(move: Move) -> None:
 def test_unsupported_objects_are_skipped_only_on_request(move: Move) -> None:
     move.source.execute(f"{SMALL}; CREATE TABLE documents (id serial PRIMARY KEY, body xml)")
     assert "--skip-unsupported" in move.run("--cut-over", status=1)
-    assert "table public.documents" in findings(move.run("--cut-over", "--skip-unsupported"))
+    output = move.run("--cut-over", "--skip-unsupported")
+    assert "table public.documents" in findings(output)
+    assert "table public.documents" in output.partition("Not imported")[2]
     move.source.execute("DROP TABLE documents")
     move.assert_equal()
 
@@ -206,6 +208,22 @@ def test_lost_changes_are_an_error(move: Move) -> None:
     move.source.execute(f"SELECT pg_terminate_backend(active_pid, 60000) {slots}")
     move.source.execute(f"SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) {slots}")
     assert "has been read by another client" in move.run("--cut-over", status=1)
+
+
+def test_a_refused_value_is_left_behind_once_the_source_is_corrected(move: Move) -> None:
+    move.source.execute(
+        "CREATE TABLE t (id int PRIMARY KEY, a int[]); CREATE TABLE u (id int PRIMARY KEY REFERENCES t)"
+    )
+    move.pause_when_ready()
+    assert "has started" in move.run("--check", status=1)
+    move.source.execute("INSERT INTO t VALUES (1, '[0:1]={1,2}'); INSERT INTO u VALUES (1)")
+    assert "a changed row of public.t cannot be imported" in move.run(status=1)
+    move.source.execute("UPDATE t SET a = '{1,2}'")
+    with psycopg.connect(move.dsn) as writer:
+        writer.execute("INSERT INTO t VALUES (2); SELECT pg_sleep(1.1)")
+        command = move.start("--cut-over").wait_for(f"Waiting for process {writer.info.backend_pid} ")
+    assert "Copying 1 of 2 tables" in command.finish(0)
+    move.assert_equal()
 
 
 def test_a_write_during_the_cut_over_is_refused(move: Move) -> None:

@@ -6,7 +6,7 @@ from typing import cast
 
 import msgspec
 
-from frontend.builtin.extensions import EXTENSION_METHODS
+from frontend.builtin.extensions import EXTENSION_METHODS, VECTOR_METHODS
 from frontend.builtin.lookup import index_calls_routine
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
@@ -15,6 +15,7 @@ from frontend.sql.ddl.environment import DdlEnvironment, Steps, executes
 from frontend.sql.ddl.table_parts import index_jobs, inherited, table_rewrite
 from frontend.sql.ddl.table_parts.indexes import attach, check_features, check_method, index_record
 from frontend.sql.parser import ast
+from frontend.sql.planner.vector_search import is_installed
 from storage.catalog.objects import IndexMethod, Table, is_temporary
 from storage.catalog.partitions import subtree
 
@@ -65,6 +66,9 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         options=checked_options(node.options, INDEX_OPTIONS[method]),
         method=method,
     )
+    if method in VECTOR_METHODS and not is_installed():
+        message = f'index "{index.name}" is not used until the extra "vectors" is installed, so searches read all rows'
+        environment.context.notice("00000", message)
     # A job cannot run routines. The client of ASYNC still gets one, which only reports that the index is complete.
     builds_later = is_job and not index_calls_routine(environment.draft.catalog, index)
     if builds_later or (node.only and found.partitions):
