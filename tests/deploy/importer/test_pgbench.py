@@ -81,7 +81,7 @@ def test_killed_at_random_times(postgresql: Oracle, nodes: list[Server], seed: i
             while True:
                 command = move.start("--batch-kb", "16", *options)
                 time.sleep(seconds * generator.uniform(0.5, 1))
-                if generator.random() < 0.1:
+                if loses_node := generator.random() < 0.1:
                     move.restart_node()
                     time.sleep(seconds)
                 command.kill()
@@ -89,8 +89,9 @@ def test_killed_at_random_times(postgresql: Oracle, nodes: list[Server], seed: i
                     return
                 if "--cut-over" in options and move.in_target("SELECT to_regnamespace('boreal_import')") is None:
                     return  # the command was killed after its last commit
-                assert "Error" not in command.output.replace("Error: connection failed", ""), command.output
-                seconds *= 1.1
+                # A command that loses the node while it starts ends with an error, and the next one resumes.
+                assert loses_node or "Error" not in command.output, command.output
+                seconds *= 1.2
 
         with under_pgbench(move, 5000, 50):
             kill_until(READY)
