@@ -62,10 +62,6 @@ def test_inherited_rows_stay_in_their_tables(move: Move) -> None:
     tables = """CREATE TABLE parent (id serial PRIMARY KEY, n int);
         CREATE TABLE child (extra text, PRIMARY KEY (id)) INHERITS (parent);
         CREATE TABLE keyless () INHERITS (parent)"""
-    try:
-        move.target.execute(f"BEGIN; {tables}; ROLLBACK")
-    except psycopg.errors.FeatureNotSupported:
-        pytest.skip("needs table inheritance")
     move.source.execute(tables)
     for table in ("parent", "child", "keyless"):
         move.source.execute(f"INSERT INTO {table} (id, n) VALUES (1, 1), (2, 2), (3, 3)")
