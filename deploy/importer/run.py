@@ -29,6 +29,7 @@ from deploy.importer.sessions import (
     START_OVER,
     ImportFailure,
     Session,
+    column,
     connect_source,
     connect_target,
     error_text,
