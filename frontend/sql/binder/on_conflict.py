@@ -9,6 +9,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.assignments import bind_assignments
 from frontend.sql.binder.collations import derive
 from frontend.sql.binder.expressions import bind, bind_clause
+from frontend.sql.binder.scopes import RowSource
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import by_number, new_row_ids
@@ -17,6 +18,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.walk import conjuncts, without_collate
+from frontend.types import oids
 from frontend.types.collations import require_collation
 from storage.catalog.objects import Constraint, Table
 
@@ -60,6 +62,9 @@ def bind_on_conflict(
         row_namespace(query, "excluded", table.columns, by_number(table, excluded), privileges=privileges),
         row_namespace(query, name, table.columns, by_number(table, existing), schema, table, privileges),
     ]
+    proposed = query.namespace[0].source
+    assert isinstance(proposed, RowSource)
+    proposed.row_type = table.type or oids.RECORD
     assigned = bind_assignments(query, table, query.namespace[1], node.assignments)
     privileges.privilege_codes.add("w")
     privileges.updated.update([number for number, _ in assigned.values])

@@ -341,13 +341,17 @@ class RowSource(Source):
     """
 
     xmax: logical.Column | None = None
+    table_oid = 0
+    is_partitioned = False
+    row_type = oids.RECORD
 
     def __init__(self, query: Query, alias: str, columns: Sequence[Column], table: Table | None = None) -> None:
         super().__init__(query, alias)
-        self.table_oid = 0 if table is None else table.oid
-        self.is_partitioned = table is not None and table.partition_key is not None
-        self.row_type = oids.RECORD if table is None or not table.type else table.type
-        self.relation_name = None if table is None else table.name
+        if table is not None:
+            self.table_oid = table.oid
+            self.is_partitioned = table.partition_key is not None
+            self.row_type = table.type or oids.RECORD
+            self.relation_name = table.name
         self.by_number = {column.number: column for column in columns}
 
     def column_name(self, attribute: int) -> str:

@@ -137,7 +137,7 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
     provenance = {identifier: binding.provenance.get(identifier) for identifier in ids.values()}
     with binding.inside_view(table.name):
         query = Query(binding)
-        query.namespace.append(row_namespace(query, table.name, table.columns, ids))
+        query.namespace.append(row_namespace(query, table.name, table.columns, ids, None, table))
         generated = []
         for column in table.columns:
             if column.generated and not column.dropped and column.default is not None:

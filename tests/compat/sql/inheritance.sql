@@ -213,6 +213,18 @@ SELECT count(*) FROM hidden;
 DROP OWNED BY heir CASCADE;
 DROP ROLE heir;
 
+-- A cast to the parent's row type matches columns by name, also in stored expressions.
+CREATE TABLE pair (a int, b int);
+CREATE TABLE swapped (b int PRIMARY KEY, a int, extra int);
+ALTER TABLE swapped INHERIT pair;
+ALTER TABLE swapped ADD CHECK ((swapped::pair).a < 500);
+CREATE INDEX ON swapped (((swapped::pair).a));
+INSERT INTO swapped SELECT i + 1000, i FROM generate_series(1, 300) i;
+ANALYZE swapped;
+SELECT * FROM swapped WHERE (swapped::pair).a = 5;
+INSERT INTO swapped VALUES (1001, 7) ON CONFLICT (b) DO UPDATE SET a = (excluded::pair).a RETURNING *;
+UPDATE pair SET a = 500;
+
 -- Temporary tables.
 BEGIN;
 CREATE TEMP TABLE brief (k int);
