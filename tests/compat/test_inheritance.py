@@ -117,6 +117,24 @@ def test_cascade_cannot_take_a_column_from_a_child_alone(db: Connection) -> None
 
 
 @pytest.mark.parametrize(
+    "definition",
+    [
+        "CREATE VIEW cast_up AS SELECT (sub::top).k FROM sub",
+        "CREATE VIEW cast_up AS SELECT (low::top).k FROM low",
+        "ALTER TABLE low ADD CHECK ((low::top).k > 0)",
+        "CREATE INDEX ON sub (((sub::top).k))",
+    ],
+)
+def test_a_child_stays_while_a_definition_casts_its_rows_to_the_parent(db: Connection, definition: str) -> None:
+    db.execute("CREATE TABLE low () INHERITS (sub); CREATE VIEW plain AS SELECT low.k FROM low, top")
+    with db.transaction(force_rollback=True):
+        db.execute("ALTER TABLE sub NO INHERIT top")
+    db.execute(definition.encode())
+    with pytest.raises(errors.FeatureNotSupported, match="would not keep its meaning"):
+        db.execute("ALTER TABLE sub NO INHERIT top")
+
+
+@pytest.mark.parametrize(
     "pair",
     [
         ("ALTER TABLE top ADD z int", "CREATE TABLE late () INHERITS (sub)"),

@@ -42,6 +42,7 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
+from storage.catalog.partitions import with_descendants
 from storage.catalog.references import (
     SEPARATOR,
     Definition,
@@ -67,8 +68,9 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
     words = _words(changed)
     for holder in draft.catalog.naming(words) if words else ():
         _keep_meaning(environment, before, holder, words)
-    if words:
-        _verify_users(environment, before, oids)
+    detached = _detached(before, draft.catalog, oids)
+    if words or detached:
+        _verify_users(environment, before, oids, detached)
     for oid in oids:
         item, old = draft.catalog.objects.get(oid), before.objects.get(oid)
         if item is None:
@@ -218,10 +220,21 @@ def _keep_meaning(environment: DdlEnvironment, before: Catalog, item: CatalogObj
         environment.draft.put(with_definitions(item, changed))
 
 
-def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[int]) -> None:
+def _detached(before: Catalog, catalog: Catalog, oids: Sequence[int]) -> set[int]:
+    """Return the tables that have lost an ancestor, to whose row type their rows can no longer be cast."""
+    found: set[int] = set()
+    for oid in oids:
+        old, new = before.objects.get(oid), catalog.objects.get(oid)
+        if isinstance(old, Table) and isinstance(new, Table):
+            if {old.parent, *old.inherits} - {0, new.parent, *new.inherits}:
+                found.update([each.oid for each in with_descendants(catalog, new) if each.oid in before.objects])
+    return found
+
+
+def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[int], detached: set[int]) -> None:
     """Raise 0A000 unless the definitions that use the changed relations and types keep their meaning."""
     catalog = environment.draft.catalog
-    changed = {
+    changed = detached | {
         oid
         for oid in oids
         if isinstance(old := before.objects.get(oid), Table | View | CompositeType | EnumType)
