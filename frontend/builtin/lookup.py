@@ -113,10 +113,16 @@ def is_routine(oid: int) -> bool:
     return oid >= FIRST_USER_OID
 
 
-def functions_named(catalog: Catalog, search_path: Sequence[str], names: Sequence[str]) -> list[Proc]:
+def functions_named(
+    catalog: Catalog, search_path: Sequence[str], names: Sequence[str], *, with_hidden: bool = False
+) -> list[Proc]:
     """Return the functions that a possibly qualified name can mean, in the order of the search path.
 
     As in PostgreSQL, the temporary schema is searched only if the name specifies it.
+
+    Args:
+        with_hidden: Include an extension's function even if a routine in its schema has the same signature. The routine
+            then predates the release that added the function to the extension, and so its calls keep their meaning.
     """
     name = names[-1]
     found: list[Proc] = []
@@ -128,10 +134,13 @@ def functions_named(catalog: Catalog, search_path: Sequence[str], names: Sequenc
         elif schema is not None:
             if len(names) == 1 and is_temporary(schema.oid):
                 continue
+            routines = [proc_of(catalog, routine) for routine in catalog.members(Routine, schema.oid, name)]
             for extension in catalog.extensions.values():
                 if extension.schema == schema.oid:
-                    found += procs_by_name(f"{extension.name}.{name}")
-            found += [proc_of(catalog, routine) for routine in catalog.members(Routine, schema.oid, name)]
+                    taken = () if with_hidden else [each.argument_types for each in routines]
+                    added = procs_by_name(f"{extension.name}.{name}")
+                    found += [each for each in added if each.argument_types not in taken]
+            found += routines
     return found
 
 

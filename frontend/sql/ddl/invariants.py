@@ -80,13 +80,14 @@ def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, st
         if any(each.oid == item.oid for each in with_inner_types(catalog, [each.type for each in item.columns])):
             yield "42P16", f"composite type {item.name} cannot be made a member of itself"
     elif isinstance(item, Extension):
-        for other in (*catalog.all_members(Routine), *catalog.types):
+        own = {each.name.partition(".")[2] for owner, each in installed_functions(catalog) if owner.oid == item.oid}
+        for other in (*[each for each in catalog.all_members(Routine) if each.name in own], *catalog.types):
             if other.schema == item.schema:
                 yield from _violations(catalog, other)
     elif isinstance(item, Routine | UserRange | UserMultirange):
         if not isinstance(item, Routine) and catalog.type(item.schema, item.name) is not item:
             yield "42710", f'type "{item.name}" already exists'
-        procs = functions_named(catalog, (), (catalog.objects[item.schema].name, item.name))
+        procs = functions_named(catalog, (), (catalog.objects[item.schema].name, item.name), with_hidden=True)
         procs += constructors_of(catalog, item.schema, item.name)
         if len({each.argument_types for each in procs}) < len(procs):
             yield "42723", f'function "{item.name}" already exists with same argument types'

@@ -1,0 +1,32 @@
+"""Goal: objects that an earlier release has stored keep working beside the extension members of this one.
+
+Method: create the object while the rule that now prevents it is patched out, and then use it.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from frontend.errors import SqlError
+from frontend.sql.ddl import invariants
+from tests.frontend.sql.ddl_node import Node
+from tests.frontend.sql.ddl_node import TestSession as Session
+
+OWN = "FUNCTION int4_dist(int, int) RETURNS int LANGUAGE sql AS 'SELECT 7'"
+
+
+def test_a_routine_hides_a_function_that_its_extension_gained(monkeypatch: pytest.MonkeyPatch) -> None:
+    session = Session(Node())
+    session.execute("CREATE EXTENSION btree_gist")
+    with monkeypatch.context() as patch:
+        patch.setattr(invariants, "check", lambda *_: None)
+        session.execute(f"CREATE {OWN}")
+    session.execute("CREATE EXTENSION intarray; CREATE VIEW calling AS SELECT int4_dist(1, 3)")
+    with pytest.raises(SqlError, match="other objects depend on it"):
+        session.execute("DROP FUNCTION int4_dist(int, int)")
+    session.execute("DROP FUNCTION int4_dist(int, int) CASCADE")
+    assert session.execute("SELECT int4_dist(1, 3)") == [["2"]]
+    with pytest.raises(SqlError, match="already exists with same argument types"):
+        session.execute(f"CREATE {OWN}")
+    with pytest.raises(SqlError, match="already exists with same argument types"):
+        session.execute(f"DROP EXTENSION btree_gist; CREATE {OWN}; CREATE EXTENSION btree_gist")
