@@ -55,10 +55,10 @@ It corresponds to PostgreSQL's NextValueExpr and cannot be called from SQL.
 HSTORE_ASSIGNMENT = "hstore assignment()"
 """The pseudo-function for `SET column[key] = value`."""
 
-SAMPLE_LIMIT, SAMPLE_DRAW = "sample limit()", "sample draw()"
+SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW = "sample limit()", "sample seed()", "sample draw()"
 """The pseudo-functions of TABLESAMPLE, which check its arguments and choose its rows."""
 
-PSEUDO_FUNCTIONS = frozenset({IDENTITY_VALUE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_DRAW})
+PSEUDO_FUNCTIONS = frozenset({IDENTITY_VALUE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW})
 """The keys of `SCALARS` that are not in pg_proc."""
 
 COLLATION_KEY = "collation_key(anyelement)"

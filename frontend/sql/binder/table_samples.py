@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from frontend.builtin.lookup import functions_named
-from frontend.builtin.registry import SAMPLE_DRAW, SAMPLE_LIMIT
+from frontend.builtin.registry import SAMPLE_DRAW, SAMPLE_LIMIT, SAMPLE_SEED
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.calls import note_call
 from frontend.sql.binder.coercion import to_specific
@@ -59,14 +59,17 @@ def bind_sample(query: Query, source: TableSource, node: ast.TableSample) -> Cal
         raise unsupported("a volatile argument of TABLESAMPLE", position=position)
     random = call_by_name(binding, "random", (), [])
     count = replace(random, type=oids.INT8, signature=SAMPLE_LIMIT, arguments=(size, *seed), strict=False)
-    if counts_rows:
-        return partial(_shuffled, query.column("draw", oids.FLOAT8), random, count)
-    key = []
     if seed:  # The samples of many seeds identify a row's key.
         source.require_row_keys()
-        key.append(reference(source.use(logical.ROW_KEY)))
-    draw = replace(random, type=oids.BOOL, signature=SAMPLE_DRAW, arguments=(size, *seed, *key), strict=True)
-    return partial(_filtered, draw, count)
+    else:  # An uncorrelated subquery runs once, so a scan that is repeated for each outer row keeps its sample.
+        columns, chosen = (query.column("seed", oids.FLOAT8),), replace(random, signature=SAMPLE_SEED)
+        plan = logical.Project(columns=columns, input=logical.OneRow(columns=()), expressions=(chosen,))
+        seed = [logical.ScalarSubquery(type=oids.FLOAT8, plan=plan)]
+    key = reference(source.use(logical.ROW_KEY))
+    draw = replace(random, signature=SAMPLE_DRAW, arguments=(*seed, key), strict=True)
+    if counts_rows:
+        return partial(_shuffled, query.column("draw", oids.FLOAT8), draw, count)
+    return partial(_filtered, call_by_name(binding, "float84lt", (oids.FLOAT8, oids.FLOAT4), [draw, size]), count)
 
 
 def _filtered(draw: logical.Expression, check: logical.Expression, scan: logical.Plan) -> logical.Plan:

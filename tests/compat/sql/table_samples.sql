@@ -34,3 +34,10 @@ SELECT FROM sampled TABLESAMPLE SYSTEM (true);
 SELECT FROM sampled TABLESAMPLE SYSTEM (count(*));
 SELECT FROM sampled TABLESAMPLE SYSTEM (generate_series(1, 2));
 DROP TABLE sampled, sampled_parts CASCADE;
+
+-- A scan that is repeated for each outer row keeps its sample, but each execution has a new one.
+CREATE TABLE rescanned AS SELECT i FROM generate_series(1, 300) i;
+SELECT count(DISTINCT (SELECT array_agg(i) FROM rescanned TABLESAMPLE BERNOULLI (50) WHERE i > j - 100)) FROM generate_series(1, 5) j;
+SELECT count(DISTINCT a) FROM generate_series(1, 5) j, LATERAL (SELECT array_agg(i) a FROM rescanned TABLESAMPLE BERNOULLI (50) WHERE i > j - 100) s;
+CREATE FUNCTION resampled() RETURNS int[] LANGUAGE plpgsql AS 'BEGIN RETURN array_agg(i) FROM rescanned TABLESAMPLE BERNOULLI (50); END';
+SELECT count(DISTINCT resampled()) FROM generate_series(1, 5);

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import struct
 from hashlib import blake2b
+from random import SystemRandom
 
-from frontend.builtin.registry import SAMPLE_DRAW, SAMPLE_LIMIT, scalar
+from frontend.builtin.registry import SAMPLE_DRAW, SAMPLE_LIMIT, SAMPLE_SEED, scalar
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context
 
 
 @scalar(SAMPLE_LIMIT)
@@ -26,10 +26,14 @@ def sample_limit(size: int | float | None, seed: float | None = 0.0) -> int | No
     return None
 
 
-@scalar(SAMPLE_DRAW, context=True)
-def is_drawn(context: Context, percent: float, seed: float | None = None, row_key: bytes = b"") -> bool:
-    """Decide whether a row is in the sample. With a seed, that depends only on the seed and the row's key."""
-    if seed is None:
-        return context.random.random() * 100 < percent
+@scalar(SAMPLE_SEED)
+def sample_seed() -> float:
+    """Return a seed that `setseed` does not determine, because samples with known seeds reveal row keys."""
+    return SystemRandom().random()
+
+
+@scalar(SAMPLE_DRAW)
+def sample_draw(seed: float, row_key: bytes) -> float:
+    """Return a number from 0 to below 100 that looks random, but depends only on the seed and the row's key."""
     digest = blake2b(row_key, digest_size=6, key=struct.pack(">d", seed + 0.0)).digest()
-    return int.from_bytes(digest) * 100 < percent * 2**48
+    return int.from_bytes(digest) * 100 / 2**48
