@@ -287,7 +287,9 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
         predicate = _predicate_text(environment, after, tree_of(predicate))
-    structure = "" if index.operators else _structure(environment.draft.catalog, index.method, key)
+    structure = index.structure  # An earlier release may have chosen another, and the entries may be kept.
+    if [part.type for part in key] != [part.type for part in index.key]:
+        structure = "" if index.operators else _structure(environment.draft.catalog, index.method, key)
     index = msgspec.structs.replace(index, key=key, predicate=predicate, structure=structure)
     check_exclusion(environment, index)
     return index
