@@ -223,7 +223,12 @@ INSERT INTO swapped SELECT i + 1000, i FROM generate_series(1, 300) i;
 ANALYZE swapped;
 SELECT * FROM swapped WHERE (swapped::pair).a = 5;
 INSERT INTO swapped VALUES (1001, 7) ON CONFLICT (b) DO UPDATE SET a = (excluded::pair).a RETURNING *;
-UPDATE pair SET a = 500;
+UPDATE pair SET a = 500 WHERE b = 1002;
+
+-- In a child, the name of the parent's whole row would mean something else.
+CREATE TABLE whole (a int, CONSTRAINT filled CHECK (whole IS NOT NULL));
+CREATE TABLE part (whole int) INHERITS (whole);
+CREATE TABLE part () INHERITS (whole);
 
 -- Temporary tables.
 BEGIN;

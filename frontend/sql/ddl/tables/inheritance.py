@@ -22,6 +22,7 @@ from frontend.sql.system_catalog.relations import layout_of
 from frontend.types.collations import collation_names
 from storage.catalog.objects import Column, MaterializedView, Table, is_temporary
 from storage.catalog.partitions import inheritable_check, with_descendants, with_orphans_local
+from storage.catalog.references import ColumnReference, references_of
 
 _STORAGES = {"p": "PLAIN", "e": "EXTERNAL", "x": "EXTENDED", "m": "MAIN"}
 _COMPRESSIONS = {"p": "pglz", "l": "lz4"}
@@ -149,10 +150,18 @@ def _merged(environment: DdlEnvironment, first: Column, second: Column, *, is_in
 
 
 def inherit_checks(environment: DdlEnvironment, parents: Sequence[Table], oid: int) -> None:
-    """Give a new child the checks of its parents. Raise 42710 if two of one name differ."""
+    """Give a new child the checks of its parents.
+
+    Raises:
+        SqlError: 42710 if two of one name differ, 0A000 if one refers to its table's whole row.
+    """
     draft = environment.draft
     for parent in parents:
         for check in [each for each in parent.constraints if each.kind == "c" and not each.no_inherit]:
+            used = references_of(check.expression or "")
+            if any(isinstance(each, ColumnReference) and not each.oid for each in used):
+                detail = f'Constraint "{check.name}" contains a whole-row reference to table "{parent.name}".'
+                raise SqlError("0A000", "cannot convert whole-row table reference", detail=detail)
             child = draft.catalog.table(oid)
             if (found := inheritable_check(child, check.name)) is None:
                 copy = replace(inherited.constraint_copy(parent, check, child), oid=draft.new_oid(oid), validated=True)
