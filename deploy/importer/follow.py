@@ -138,7 +138,8 @@ class Follower:
         self._held: Message | None = None
         self._pending: dict[int, NetChanges] = {}
         self._pending_bytes = self._pending_changes = 0
-        self._is_open = self._has_deferrable = False
+        self._is_open = False
+        self._unchecked: set[int] = set()  # the written tables with constraints that COMMIT has yet to check
         self._due = time.monotonic() + IDLE_SAVE_SECONDS
         self.applied = 0
 
@@ -198,12 +199,14 @@ class Follower:
         if isinstance(message, Truncate):
             for table in tables:
                 self._pending.pop(table.oid, None)
-            # On the source, the statement has also emptied the referencing tables that are not published.
-            self._target.execute(f"TRUNCATE {', '.join(f'ONLY {table.name}' for table in tables)} CASCADE")
+            if self._unchecked.isdisjoint(oids):
+                # On the source, the statement has also emptied the referencing tables that are not published.
+                self._target.execute(f"TRUNCATE {', '.join(f'ONLY {table.name}' for table in tables)} CASCADE")
+            else:  # TRUNCATE refuses a table with pending checks. The cut-over copies the unpublished tables again.
+                self._target.execute("; ".join(f"DELETE FROM ONLY {table.name}" for table in tables))
             return
         if message.oid not in self._pending:
             self._pending[message.oid] = NetChanges(self._target, tables[0])
-            self._has_deferrable |= tables[0].has_deferrable
         self._pending_bytes += message.size_bytes + self._pending[message.oid].add(message.old, message.new)
 
     def _begin(self) -> None:
@@ -216,14 +219,15 @@ class Follower:
         """Write the pending changes, and commit them with the position unless a constraint may be violated here."""
         for changes in self._pending.values():
             changes.write()
+        self._unchecked.update(oid for oid in self._pending if self._tables[oid].has_deferrable)
         self._pending, self._pending_bytes, self._pending_changes = {}, 0, 0
-        if self._received is not None and self._has_deferrable:
+        if self._received is not None and self._unchecked:
             return
         if self._is_open or self._position != self._stored:
             self._begin()
             self._store.update(position=self._position)
             self._target.execute("COMMIT")
-            self._stored, self._is_open, self._has_deferrable = self._position, False, False
+            self._stored, self._is_open, self._unchecked = self._position, False, set()
             self._stream.confirm(self._stored.lsn)
         self._due = time.monotonic() + IDLE_SAVE_SECONDS
 

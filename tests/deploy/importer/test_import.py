@@ -160,6 +160,15 @@ def test_a_transaction_larger_than_boreals_limit_resumes_in_its_middle(postgresq
         move.assert_equal()
 
 
+def test_a_table_with_pending_checks_can_be_truncated(move: Move) -> None:
+    insert = "INSERT INTO d SELECT n, n FROM generate_series(1, 50) n"
+    move.source.execute(f"CREATE TABLE d (id int PRIMARY KEY, n int UNIQUE DEFERRABLE); {insert}")
+    move.pause_when_ready()
+    move.source.execute(f"UPDATE d SET n = 51 - n; TRUNCATE d; {insert} WHERE n > 5")
+    move.run("--cut-over", "--batch-kb", "1")
+    move.assert_equal()
+
+
 def test_tables_from_different_snapshots_agree(move: Move) -> None:
     move.source.execute(
         """CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int PRIMARY KEY REFERENCES a, n int);
