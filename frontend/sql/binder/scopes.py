@@ -167,7 +167,7 @@ class TableSource(Source):
         return column
 
     def require_row_keys(self) -> None:
-        """Require the privileges for a value that reveals row keys. An inheritance child's key may be its own column."""
+        """Require the privileges for a value that reveals row keys. A child's key may be its own column."""
         assert self.privileges is not None
         self.privileges.select(logical.CTID)
         binding, shared = self.query.binding, {each.name for each in self.table.columns if not each.dropped}

@@ -83,7 +83,7 @@ def test_report_changes_nothing(move: Move) -> None:
         f"""{SMALL}; CREATE ROLE "Missing role"; ALTER TABLE t OWNER TO "Missing role";
         CREATE RULE quiet AS ON DELETE TO t DO INSTEAD NOTHING;
         CREATE TABLE documents (body xml); CREATE INDEX ON documents ((body::text));
-        CREATE FUNCTION sampled() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM t TABLESAMPLE system (1)';
+        CREATE FUNCTION sampled() RETURNS bigint LANGUAGE sql AS 'SELECT 1 FROM t TABLESAMPLE system (random())';
         CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
         CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password 'hunter2');
         CREATE TABLE bounds (id int PRIMARY KEY, numbers int[]); INSERT INTO bounds VALUES (1, '[0:0]={{1}}');

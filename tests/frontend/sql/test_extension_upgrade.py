@@ -1,4 +1,4 @@
-"""Goal: objects that an earlier release has stored keep working beside the extension members of this one.
+"""Goal: objects that an earlier release has stored keep working with the extension members of this one.
 
 Method: create the object while the rule that now prevents it is patched out, and then use it.
 """

@@ -14,6 +14,7 @@ import pytest
 
 from frontend.sql.plan import logical, physical, walk
 from frontend.sql.plan.nodes import NODE_CLASSES
+from frontend.sql.plan.vector_search import VectorScan
 from frontend.sql.planner import invariants
 from frontend.sql.planner.optimizer import plan
 from tests.frontend.sql.test_binder_plans import CATALOG
@@ -37,6 +38,7 @@ def test_every_field_that_can_hold_a_node_is_traversed() -> None:
     }
     describing: set[tuple[type, str]] = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
     describing |= {(logical.Append, "sorted_by"), (physical.ColumnarScan, "plan")}
+    describing |= {(VectorScan, "distance"), (physical.DistanceOrder, "key"), (physical.DistanceOrder, "distance")}
     compiled_separately = logical.WriteTarget, "triggers"
     assert skipped == {(logical.Constant, "value"), compiled_separately, *describing}
 

@@ -225,9 +225,10 @@ def _detached(before: Catalog, catalog: Catalog, oids: Sequence[int]) -> set[int
     found: set[int] = set()
     for oid in oids:
         old, new = before.objects.get(oid), catalog.objects.get(oid)
-        if isinstance(old, Table) and isinstance(new, Table):
-            if {old.parent, *old.inherits} - {0, new.parent, *new.inherits}:
-                found.update([each.oid for each in with_descendants(catalog, new) if each.oid in before.objects])
+        if not (isinstance(old, Table) and isinstance(new, Table)):
+            continue
+        if {old.parent, *old.inherits} - {0, new.parent, *new.inherits}:
+            found.update([each.oid for each in with_descendants(catalog, new) if each.oid in before.objects])
     return found
 
 
