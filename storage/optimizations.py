@@ -313,9 +313,9 @@ class Switches:
     extended_fast_path: bool = True
     optimistic_execution: bool = True
     columnar_queries: bool = True
+    measured_costs: bool = True
     vector_indexes: bool = True
     vector_kernels: bool = True
-    measured_costs: bool = True
     forking: bool = True
     password_cache: bool = True
     shared_position: bool = True
