@@ -168,6 +168,9 @@ class Switches:
             has no open change stream, and fetches a missing value from a storage node.
         feed_relays: gateways and storage nodes pass the journal's events on to others. The member has more than eight
             followers of their kind in their region; a follower returns to the member when its relay is late.
+        lock_leases: a node grants locks without asking its region's lock manager. The lock is a writer's on a table
+            that no DDL wants, or on a row of a table that no other node has locked lately and that no other
+            transaction of the node may conflict with. The manager recalls the lease before it decides otherwise.
         literal_lifting: statements that differ only in literals share a plan. A literal that the plan depends on is
             part of the cache key.
         list_lifting: statements that differ only in the length of an IN list share a plan, in which the list is an
@@ -300,6 +303,7 @@ class Switches:
     row_counts: bool = True
     feed_shares: bool = True
     feed_relays: bool = True
+    lock_leases: bool = True
 
     # Sessions
     literal_lifting: bool = True

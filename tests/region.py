@@ -16,13 +16,19 @@ FORMED_SECONDS_MAX = 60.0
 
 @contextmanager
 def region(
-    count: int = 3, *, is_split: bool = False, has_timeouts: bool = False, **settings: str
+    count: int = 3,
+    *,
+    is_split: bool = False,
+    has_timeouts: bool = False,
+    module: str = "tests.long_timeouts",
+    **settings: str,
 ) -> Iterator[list[Server]]:
     """Start `count` voting members in one region, and yield them once all agree on the lock manager, which is first.
 
     Args:
         is_split: Put each node into a region of its own instead, for comparison.
         has_timeouts: Let the nodes give up on a silent peer as usual. On a busy machine, they may do so at any time.
+        module: What the nodes run, unless they have timeouts.
     """
     members = ",".join(f"n{number}=127.0.0.1:{free_port()}" for number in range(1, count + 1))
     nodes = [
@@ -32,7 +38,7 @@ def region(
     for node in nodes if is_split else ():
         node.settings["region"] = node.settings["node_name"]
     for node in () if has_timeouts else nodes:
-        node.module = "tests.long_timeouts"
+        node.module = module
     with ExitStack() as stack:
         with ThreadPoolExecutor(count) as pool:  # a member is ready only when a majority is running
             list(pool.map(stack.enter_context, nodes))
@@ -40,12 +46,14 @@ def region(
 
 
 @contextmanager
-def gateway_region(*, is_mixed: bool = False, **settings: str) -> Iterator[list[Server]]:
+def gateway_region(
+    *, is_mixed: bool = False, module: str = "tests.long_timeouts", **settings: str
+) -> Iterator[list[Server]]:
     """Do what `region` does with three stateless gateways, or with a full node and two if `is_mixed`."""
     roles = "journal,storage,frontend" if is_mixed else "journal"
     cluster = ScaleOut(None, gateways=2 if is_mixed else 3, member_roles=roles, **settings)
     for node in cluster.nodes:
-        node.module = "tests.long_timeouts"
+        node.module = module
     with cluster:
         yield manager_first(cluster.gateways + (cluster.members if is_mixed else []))
 

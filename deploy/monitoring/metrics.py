@@ -450,6 +450,12 @@ METRICS: tuple[Metric, ...] = (
         combine=add,
     ),
     counter(
+        "boreal_lock_round_trips",
+        "Number of times a transaction has asked the region's lock manager, on another node, and awaited the answer.",
+        _served(lambda services: services.row_locks.round_trips_count),
+        combine=add,
+    ),
+    counter(
         "boreal_deadlocks",
         "Deadlocks detected. In each, one statement failed with `40P01`.",
         _served(lambda services: services.row_locks.deadlocks.total()),

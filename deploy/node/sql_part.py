@@ -141,6 +141,7 @@ class SqlPart(ABC):
             self.registry.forward = self._forward_cancel
             services.region.serve(_CANCEL, lambda link, key, reply: reply(self.registry.forwarded(key)))
             context.closing.callback(services.region.leave)
+            context.closing.callback(services.region_locks.leave)
 
     @property
     def _is_single_node(self) -> bool:
@@ -396,7 +397,7 @@ class SqlPart(ABC):
             self._keep_conflicts_since(services.oldest_changing_snapshot())
             services.slots.clean_up()
             services.region.maintain(has_quorum=self._journal.has_joined, is_ready=not self.waiting_for)
-            services.region_locks.frontier.check()
+            services.region_locks.maintain()
             services.locks.maintain()
             services.index_builds.poll()
             services.usage.poll()

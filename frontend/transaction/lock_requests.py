@@ -29,7 +29,7 @@ def blocking_lock_for(transaction: Transaction, key: bytes, *, is_duplicate: boo
     assert transaction.lock_manager is not None
     was_there = transaction.store.get(key, transaction.snapshot) is not None
     if was_there:
-        transaction.lock_manager.probe(key, locking.KEY_SHARE, if_written=is_duplicate)
+        transaction.lock_manager.probe(key, transaction, locking.KEY_SHARE, if_written=is_duplicate)
     holders = transaction.lock_manager.blockers(key, transaction, locking.KEY_SHARE) if was_there else []
     if any(not is_duplicate or key in holder.writes for holder in holders):
         return LockConflict(key, locking.KEY_SHARE)
@@ -103,6 +103,7 @@ def lock_for_commit(transaction: Transaction) -> None:
 
     Raises:
         LockConflict: Another transaction holds a conflicting lock. The client receives 40001.
+        MustRetry: A lease must be recalled first, and the caller cannot wait for that.
     """
     lock_manager = transaction.lock_manager
     if lock_manager is None or transaction.is_read_committed:
@@ -110,6 +111,8 @@ def lock_for_commit(transaction: Transaction) -> None:
     strengths, buffer = STRENGTH_OF_KIND, transaction.buffer
     writes: Iterable[tuple[LockKey, Write]] = buffer.writes.items()
     if len(buffer.writes) > LOCKS_MAX:  # Scanning the lock table is cheaper than scanning the writes.
+        while lock_manager.leased_rows:
+            lock_manager.probe(lock_manager.leased_rows[0], transaction, locking.UPDATE)
         others = {*lock_manager.held, *lock_manager.shares}
         writes = [(key, buffer.writes[key]) for key in others if isinstance(key, bytes) and key in buffer.writes]
     wanted = [(key, strengths[kind]) for key, (_, kind) in writes if strengths[kind]]
@@ -122,7 +125,7 @@ def lock_for_commit(transaction: Transaction) -> None:
             lock_manager.release(ended)
     for key, strength in wanted:
         if not keeps:
-            lock_manager.probe(key, strength)
+            lock_manager.probe(key, transaction, strength)
         if (
             lock_manager.blockers(key, transaction, strength)
             if not keeps

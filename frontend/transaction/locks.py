@@ -138,6 +138,11 @@ class LockTable:
 
     Attributes:
         is_remote: Whether this is a `RemoteLocks`, in which a lock is certain only after `confirm`.
+        is_partial: Whether other transactions may have row locks that are not in `held` and `shares`. Code that reads
+            those must then call `take` or `probe` first.
+        leased_rows: The storage IDs whose row locks another node grants (`frontend.transaction.lock_leases`).
+        recall: Set while other nodes have leases. Returns once all locks that may conflict with the given key and
+            strength are in this table. It may suspend the caller, and raises `MustRetry` if it cannot.
         held: The exclusive holder of each key.
         shares: The shared holders of each key, with their strengths.
         queues: The waiters for each key, in order of arrival.
@@ -145,18 +150,24 @@ class LockTable:
         ask_node: Set only in a forked worker, whose lock table dates from the fork. Makes the node call `take` for the
             worker's transaction.
         waits_count: The number of lock waits since the node started, for monitoring. Includes advisory locks.
+        round_trips_count: How often the node's transactions have awaited an answer of another node's table.
         deadlocks: The number of deadlocks since the node started, by database OID. Includes advisory locks.
     """
 
-    __slots__ = ("ask_node", "deadlocks", "ended", "held", "is_remote", "queues", "shares", "waits_count")
+    __slots__ = (
+        "ask_node", "deadlocks", "ended", "held", "is_partial", "is_remote", "leased_rows", "queues", "recall",
+        "round_trips_count", "shares", "waits_count",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.held: dict[LockKey, LockOwner] = {}
         self.shares: dict[LockKey, dict[LockOwner, int]] = {}
         self.queues: dict[LockKey, deque[Waiter]] = {}
-        self.is_remote = False
+        self.is_remote = self.is_partial = False
+        self.leased_rows: tuple[bytes, ...] = ()
+        self.recall: Callable[[LockKey, int, LockOwner], None] | None = None
         self.ended: set[LockOwner] = set()
-        self.waits_count = 0
+        self.waits_count = self.round_trips_count = 0
         self.deadlocks: Counter[int] = Counter()
         self.ask_node: Callable[[LockKey, int], bool] | None = None
 
@@ -182,6 +193,7 @@ class LockTable:
 
     def is_blocked(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
         """Check whether another transaction's lock on `key` conflicts with a lock of this strength."""
+        self.probe(key, transaction, strength)
         return bool(self.blockers(key, transaction, strength))
 
     def is_awaited(self, transaction: LockOwner) -> bool:
@@ -198,6 +210,8 @@ class LockTable:
         A new relation lock also fails if it conflicts with a queued request. A row lock bypasses the queue, as in
         PostgreSQL: applications whose transactions only share rows rely on never waiting for each other.
         """
+        if self.recall is not None:
+            self.recall(key, strength, transaction)
         if self.blockers(key, transaction, strength):
             return False
         queue = self.queues.get(key) if isinstance(key, int) else None
@@ -229,7 +243,7 @@ class LockTable:
 
         Hot path: every writing statement takes this lock on its tables and on the rows that its foreign keys reference.
         """
-        if key in self.held or key in self.queues:
+        if key in self.held or key in self.queues or self.is_partial:
             self.require(key, transaction, KEY_SHARE)
             return
         sharers = self.shares.get(key)
@@ -239,12 +253,14 @@ class LockTable:
             transaction.locked_keys.append(key)
             sharers[transaction] = KEY_SHARE
 
-    def probe(self, key: LockKey, strength: int, *, if_written: bool = False) -> None:
-        """Make `confirm` check for a conflicting lock. Callers look into a local table themselves.
+    def probe(self, key: LockKey, transaction: LockOwner, strength: int, *, if_written: bool = False) -> None:
+        """Make `confirm` check for a conflicting lock. Callers look into a local table themselves, after this call.
 
         Args:
             if_written: Only a holder that has written the key conflicts.
         """
+        if self.recall is not None:
+            self.recall(key, strength, transaction)
 
     def confirm(self, transaction: LockOwner) -> None:
         """Raise `LockConflict` unless the transaction has all locks that it requested, as it does in a local table."""
@@ -448,10 +464,12 @@ def keys_needing_locks(entries: Mapping[bytes, tuple[bytes, int]]) -> Iterable[b
 def lock_new_keys(lock_manager: LockTable, transaction: LockOwner, entries: dict[bytes, tuple[bytes, int]]) -> None:
     """Lock a batch of new keys. Beyond `LOCKS_MAX` writes, only check that no other transaction has locked them."""
     keys = keys_needing_locks(entries)
+    while (leased := lock_manager.leased_rows) and (key := next((one for one in keys if one.startswith(leased)), b"")):
+        lock_manager.probe(key, transaction, UPDATE)
     if lock_manager.is_remote:
         if len(transaction.writes) >= LOCKS_MAX:
             for key in keys:
-                lock_manager.probe(key, UPDATE)
+                lock_manager.probe(key, transaction, UPDATE)
             return
     elif all(table.keys().isdisjoint(keys) for table in (lock_manager.held, lock_manager.shares, lock_manager.queues)):
         if len(transaction.writes) < LOCKS_MAX:

@@ -7,7 +7,7 @@
 
 The manager thus sees the same requests in the same order as a local lock table would, at the cost of one round trip per
 statement that needs a new lock. NOWAIT and SKIP LOCKED ask for each row, because the answer decides what the statement
-does next.
+does next. Requests that the node's leases cover need no round trip (`frontend.transaction.lock_leases`).
 
 An answer carries the manager's snapshot, which includes the commits of all earlier holders. The transaction continues
 only when its own node has applied that snapshot, so that it detects a row that changed while the statement ran.
@@ -20,13 +20,14 @@ other end.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Set
 from contextlib import closing
 from functools import partial
 from typing import NamedTuple, Protocol
 
 import msgspec
 
+from frontend.transaction.lock_leases import HeldLeases, Request
 from frontend.transaction.locks import (
     KEY_SHARE,
     LOCKS_MAX,
@@ -41,9 +42,10 @@ from frontend.transaction.locks import (
     Waiter,
     strength_of,
 )
-from journal.remote.channel import Channel, Kind
+from journal.remote.channel import Kind
 from storage.catalog.objects import is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
+from storage.optimizations import ENABLED
 
 STRENGTH_MASK = 7
 PROBE, WRITTEN, LISTS_LOCKED, QUEUES, AWAITED = 8, 16, 32, 64, 128
@@ -63,9 +65,6 @@ FEW_REQUESTS = 100
 Otherwise a large statement would run again for every row that it has to wait for.
 """
 
-Request = tuple[LockKey, int]
-"""A key, and a lock strength with flags."""
-
 
 class Take(msgspec.Struct, array_like=True):
     """Lock requests of one transaction, to be granted in order.
@@ -73,6 +72,7 @@ class Take(msgspec.Struct, array_like=True):
     Attributes:
         owner: Identifies the transaction among those of the sending node.
         process_id, database, txid: What pg_locks shows for it. A background job has the process ID 0.
+        wants_leases: Whether the sending node can use lock leases.
     """
 
     owner: int
@@ -80,6 +80,7 @@ class Take(msgspec.Struct, array_like=True):
     database: int
     txid: int
     requests: list[Request]
+    wants_leases: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True):
@@ -110,6 +111,8 @@ class Release(msgspec.Struct, array_like=True):
     snapshot: int = 0
     weakened: list[Request] = []
 
+
+_NO_KEYS: Set[LockKey] = frozenset()
 
 TAKE = Kind[Take, Answer]("take locks")
 RELEASE = Kind[Release, None]("release locks")
@@ -149,25 +152,28 @@ class RemoteLocks(LockTable):
 
     Args:
         owner: A number that no other transaction of this node has.
-        node_locks: The node's own lock table, which counts lock waits.
+        node_locks: The node's own lock table, which counts lock waits and round trips.
     """
 
     __slots__ = (
-        "_frontier", "_has_ended", "_link", "_locked", "_modes", "_node_locks", "_open", "_owner", "_pending",
-        "_requester", "_strengthened",
+        "_asked", "_asked_strong", "_frontier", "_has_ended", "_is_known", "_leases", "_link", "_locked", "_modes",
+        "_node_locks", "_open", "_owner", "_pending", "_requester", "_strengthened", "_unreported",
     )  # fmt: skip
 
     def __init__(
-        self, link: Channel, frontier: Frontier, owner: int, requester: Requester, node_locks: LockTable
+        self, leases: HeldLeases, frontier: Frontier, owner: int, requester: Requester, node_locks: LockTable
     ) -> None:
         self.held, self.shares, self.queues = {}, {}, {}
         self.ended = set()
-        self.ask_node = None
-        self.is_remote = True
-        self._link = link
+        self.ask_node = self.recall = None
+        self.is_remote = self.is_partial = True
+        self.leased_rows = ()
+        self._leases = leases
+        self._link = leases.link
         self._frontier = frontier
         self._owner = owner
         self._has_ended = False
+        self._is_known = False  # whether the manager has had a message about the transaction
         self._requester = requester
         self._node_locks = node_locks
         self._pending: dict[Request, None] = {}  # an ordered set
@@ -175,6 +181,9 @@ class RemoteLocks(LockTable):
         self._strengthened: list[tuple[int, LockKey]] = []  # (lock count at the time, key) for each change of a mode
         self._locked: set[Request] = set()  # requests that the running statement need not make, as they would conflict
         self._open: int | None = None  # the number of the request that awaits its answer
+        self._asked: Set[LockKey] = _NO_KEYS  # the keys of that request
+        self._asked_strong: Set[LockKey] = _NO_KEYS  # those for which it asks for more than KEY SHARE
+        self._unreported: Take | None = None  # the requests that a lease has granted since the last message
 
     # ── requests of a running statement ────────────────────────────────────────────────────────────────────────────
 
@@ -188,7 +197,7 @@ class RemoteLocks(LockTable):
         """Record a KEY SHARE request for `confirm`."""
         self.take(key, transaction, KEY_SHARE)
 
-    def probe(self, key: LockKey, strength: int, *, if_written: bool = False) -> None:
+    def probe(self, key: LockKey, transaction: LockOwner, strength: int, *, if_written: bool = False) -> None:
         """Record a check for `confirm`. In a statement with `LOCKS_MAX` requests, further checks are left to COMMIT."""
         if len(self._pending) < LOCKS_MAX and not _is_private(key):
             self._pending[key, strength | PROBE | (WRITTEN if if_written else 0)] = None
@@ -264,19 +273,13 @@ class RemoteLocks(LockTable):
         """Send the pending requests. Return the first refused one and those after it, or [] if all were granted."""
         pending, self._pending, held_count = list(self._pending), {}, len(transaction.locked_keys)
         for start in range(0, len(pending), REQUESTS_MAX):
-            places, requests = [], []
-            needs_answer = len(pending) > REQUESTS_MAX  # waiting lets other sessions run between the batches
-            for place, (key, request) in enumerate(pending[start : start + REQUESTS_MAX], start):
-                if not request & PROBE and isinstance(key, bytes) and key in transaction.writes:
-                    request |= WRITTEN
-                if self._is_new(key, transaction, request):
-                    needs_answer = True
-                elif request & PROBE or key not in self._modes or not (request ^ self._modes[key]) & WRITTEN:
-                    continue
-                places.append(place)
-                requests.append((key, request))
-            if not needs_answer:
-                if requests and not self._link.is_closed:
+            places, requests, has_new = self._needed(transaction, pending[start : start + REQUESTS_MAX])
+            is_large = len(pending) > REQUESTS_MAX  # waiting lets other sessions run between the batches
+            if not is_large and self._grant_by_lease(transaction, requests):
+                continue
+            if not (has_new or is_large):
+                if not self._link.is_closed:
+                    self._report_for(requests)
                     self._link.send(TAKE, self._message(transaction, requests))
                 self._record(transaction, requests)
                 continue
@@ -289,11 +292,25 @@ class RemoteLocks(LockTable):
                 if not counts:
                     self._withdraw(transaction)
             if counts[0] < len(requests):
-                refused = places[counts[0]]
+                refused = start + places[counts[0]]
                 if all(isinstance(key, int) and request == KEY_SHARE for key, request in pending[: refused + 1]):
                     self.release(transaction, held_count)  # as in `Transaction.depend`, or DDL could deadlock
                 return pending[refused:]
         return []
+
+    def _needed(self, transaction: LockOwner, pending: Iterable[Request]) -> tuple[list[int], list[Request], bool]:
+        """Return the places and final forms of the requests that change anything, and whether any could conflict."""
+        places, requests, has_new = [], [], False
+        for place, (key, request) in enumerate(pending):
+            if not request & PROBE and isinstance(key, bytes) and key in transaction.writes:
+                request |= WRITTEN
+            if self._is_new(key, transaction, request):
+                has_new = True
+            elif request & PROBE or key not in self._modes or not (request ^ self._modes[key]) & WRITTEN:
+                continue
+            places.append(place)
+            requests.append((key, request))
+        return places, requests, has_new
 
     def _is_new(self, key: LockKey, transaction: LockOwner, request: int) -> bool:
         """Check whether the request could conflict with another transaction, given the locks already granted."""
@@ -302,7 +319,8 @@ class RemoteLocks(LockTable):
         return not 0 < request & STRENGTH_MASK <= self.shares.get(key, {}).get(transaction, 0)
 
     def _message(self, transaction: LockOwner, requests: list[Request]) -> Take:
-        return Take(self._owner, self._requester.process_id, self._requester.database, transaction.txid, requests)
+        process_id, database, _ = self._requester
+        return Take(self._owner, process_id, database, transaction.txid, requests, ENABLED.lock_leases)
 
     def _request(self, transaction: LockOwner, requests: list[Request], done: Callable[[int], object]) -> None:
         """Send requests, record the granted ones, and call `done` with their number from the event loop."""
@@ -318,11 +336,21 @@ class RemoteLocks(LockTable):
 
         def applied(count: int) -> None:
             if self._open == number:
-                self._open = None
                 self._record(transaction, requests[:count])
+                self._close_request(transaction)
                 done(count)
 
+        self._report_for(requests)
+        self._node_locks.round_trips_count += 1
+        self._leases.users[self] = None
+        self._asked = {key for key, _ in requests}
+        self._asked_strong = {key for key, request in requests if request != KEY_SHARE}
         self._open = number = self._link.request(TAKE, self._message(transaction, requests), answered)
+
+    def _close_request(self, transaction: LockOwner) -> None:
+        self._open, self._asked, self._asked_strong = None, _NO_KEYS, _NO_KEYS
+        if not transaction.locked_keys:
+            self._leases.users.pop(self, None)
 
     def _record(self, transaction: LockOwner, granted: Iterable[Request]) -> None:
         for key, request in granted:
@@ -339,8 +367,70 @@ class RemoteLocks(LockTable):
         """Give up the open request, including any locks that the manager has granted for it meanwhile."""
         if self._open is not None:
             self._link.forget(self._open)
-            self._open = None
-            self._link.send(RELEASE, Release(self._owner, len(transaction.locked_keys)))
+            self._close_request(transaction)
+            self._send_release(len(transaction.locked_keys))
+
+    # ── leases ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def has_leases(self) -> bool:
+        """Check whether the node has any lease from this transaction's lock manager."""
+        return bool(self._leases.snapshots)
+
+    def confirm_by_lease(self, transaction: LockOwner) -> bool:
+        """Do what `confirm` does if that needs no message. Otherwise return False, and keep the pending requests."""
+        if self.ask_node is not None:
+            return True
+        pending = self._pending
+        if len(pending) > REQUESTS_MAX or not self._grant_by_lease(transaction, self._needed(transaction, pending)[1]):
+            return False
+        pending.clear()
+        return True
+
+    def _grant_by_lease(self, transaction: LockOwner, requests: list[Request]) -> bool:
+        """Grant all the requests without a message, or return False if the manager must decide."""
+        leases = self._leases
+        if not leases.allow(self, requests, self._frontier.snapshot):
+            return False
+        if taken := [each for each in requests if not each[1] & PROBE and each[1] & STRENGTH_MASK != LOOK]:
+            if self._unreported is not None and len(self._unreported.requests) + len(taken) > REQUESTS_MAX:
+                self.report()
+            if self._unreported is None:
+                self._unreported = self._message(transaction, taken)
+                leases.users[self] = leases.unreported[self] = None
+            else:
+                self._unreported.txid = transaction.txid
+                self._unreported.requests += taken
+            self._record(transaction, taken)
+        return True
+
+    def may_conflict(self, keys: Set[bytes], strong_keys: Set[bytes]) -> bool:
+        """Check whether a lock or the open request may conflict with locks on `keys`, which are KEY SHARE locks
+        except for `strong_keys`.
+        """
+        return not (
+            self.held.keys().isdisjoint(keys)
+            and self.shares.keys().isdisjoint(strong_keys)
+            and self._asked_strong.isdisjoint(keys)
+            and self._asked.isdisjoint(strong_keys)
+        )
+
+    def report(self) -> None:
+        """Tell the manager of the locks that a lease has granted."""
+        if self._unreported is not None:
+            self._is_known = True
+            self._link.send(TAKE, self._unreported)
+            self._forget_unreported()
+
+    def _report_for(self, requests: list[Request]) -> None:
+        """Report what the manager must know before it gets these requests."""
+        self._is_known = True
+        self.report()
+        self._leases.report_for(requests)
+
+    def _forget_unreported(self) -> None:
+        self._unreported = None
+        self._leases.unreported.pop(self, None)
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -373,10 +463,20 @@ class RemoteLocks(LockTable):
         for key in released:
             if key not in self.held:
                 self._modes.pop(key, None)
+        if not start:
+            self._leases.users.pop(self, None)
         if released and not self._has_ended:
             self._has_ended = transaction in self.ended  # the manager releases many locks in steps of its own
             snapshot = self._frontier.snapshot if transaction.proposed else 0
-            self._link.send(RELEASE, Release(self._owner, 0 if self._has_ended else start, snapshot))
+            self._send_release(0 if self._has_ended else start, snapshot)
+
+    def _send_release(self, kept_count: int, snapshot: int = 0, weakened: Iterable[Request] = ()) -> None:
+        if kept_count:
+            self.report()
+        else:
+            self._forget_unreported()
+        if self._is_known:
+            self._link.send(RELEASE, Release(self._owner, kept_count, snapshot, list(weakened)))
 
     def grant_after_downgrade(self, transaction: LockOwner) -> None:
         """Tell the manager of the locks that the transaction holds at a lower strength after ROLLBACK TO."""
@@ -393,13 +493,13 @@ class RemoteLocks(LockTable):
                 if modes[key] != before:
                     weakened.append((key, modes[key]))
         for start in range(0, len(weakened), REQUESTS_MAX):
-            self._link.send(RELEASE, Release(self._owner, count, 0, weakened[start : start + REQUESTS_MAX]))
+            self._send_release(count, 0, weakened[start : start + REQUESTS_MAX])
 
     def drop(self, key: LockKey, transaction: LockOwner) -> None:
         """Release the exclusive lock on one key."""
         if self._modes.pop(key, None) is not None:
             super().drop(key, transaction)
-            self._link.send(RELEASE, Release(self._owner, len(transaction.locked_keys), 0, [(key, LOOK)]))
+            self._send_release(len(transaction.locked_keys), 0, [(key, LOOK)])
 
 
 def merged_mode(mode: int, request: int) -> int:

@@ -202,19 +202,19 @@ class Transaction(Reader):
         if not self.takes_locks:
             return self.get(key)
         assert self.lock_manager is not None
+        if self.lock_manager.is_partial:
+            self.lock_manager.probe(key, self, locking.LOOK, if_written=True)
         holder = self.lock_manager.held.get(key)
         if holder is not None and holder is not self and key in holder.writes:
             raise LockConflict(key, locking.LOOK)
-        if self.has_remote_locks:
-            self.lock_manager.probe(key, locking.LOOK, if_written=True)
         found = self.get(key)
         if found is not None and key[4:6] != _ROWS:
             row_key = key[:4] + _ROWS + found
+            if self.lock_manager.is_partial:
+                self.lock_manager.probe(row_key, self, locking.LOOK, if_written=True)
             holder = self.lock_manager.held.get(row_key)
             if holder is not None and holder is not self and row_key in holder.writes:
                 raise LockConflict(row_key, locking.LOOK)
-            if self.has_remote_locks:
-                self.lock_manager.probe(row_key, locking.LOOK, if_written=True)
         return found
 
     def is_taken(self, key: bytes, row_key: bytes, strength: int) -> bool:
@@ -283,7 +283,7 @@ class Transaction(Reader):
         if self.takes_locks and not is_private and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
             lock_manager = self.lock_manager
             assert lock_manager is not None
-            if key in lock_manager.shares or lock_manager.is_remote:
+            if key in lock_manager.shares or lock_manager.is_partial:
                 lock_manager.require(key, self, strength)
             elif (holder := lock_manager.held.get(key)) is not self:
                 if holder is not None:
@@ -352,6 +352,7 @@ class Transaction(Reader):
             SqlError: 55P03 in the same situation with NOWAIT.
         """
         lock_manager = self.lock_manager
+        may_wait = wait != "block" and lock_manager is not None and lock_manager.is_partial
         if wait == "block":
             if self.takes_locks:
                 assert lock_manager is not None
@@ -362,7 +363,7 @@ class Transaction(Reader):
             if wait == "nowait":
                 raise SqlError("55P03", f'could not obtain lock on row in relation "{relation}"')
             return False
-        elif wait == "skip locked" and lock_manager and lock_manager.is_remote:
+        elif wait == "skip locked" and lock_manager and may_wait:
             is_new = key not in self.buffer.locks and key not in self.buffer.writes
             if is_new and self.store.changed((key,), self.snapshot, NEWEST):
                 lock_manager.drop(key, self)  # The previous holder committed while the request was made.

@@ -126,6 +126,17 @@ def _insert_rows(side: Side, chance: Random) -> None:
         side.sessions[False].execute("INSERT INTO document VALUES (%s, %s)", (number, chance.randbytes(1000)))
 
 
+_LOADED = "CREATE TABLE IF NOT EXISTS loaded (id int PRIMARY KEY, name text)"
+
+
+def _load_rows(side: Side, chance: Random) -> None:
+    session = side.sessions[False]
+    with session.transaction():
+        (last,) = session.execute("SELECT coalesce(max(id), 0) FROM loaded").fetchall()[0]
+        for number in range(last + 1, last + 101):
+            session.execute("INSERT INTO loaded VALUES (%s, %s)", (number, f"row {number}"))
+
+
 def _application(query: Query) -> Workload:
     return Workload(
         f"{query.mapper}: {query.name}", lambda side, _: side.session(query).execute(query.text.encode(), query.values)
@@ -466,6 +477,7 @@ WORKLOADS: dict[str, Workload] = {
         measure="bytes that the member sends",
         cluster=(16, 1),
     ),
+    "lock_leases": Workload("100 inserts in one transaction, at a worker process", _load_rows, _LOADED, workers=2),
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
     "list_lifting": Workload("products by an IN list of 10 to 500 keys", _in_list),

@@ -3,7 +3,7 @@
 Method: three voting members of one region run as real processes; the first is the lock manager. The interleavings of
 tests/compat/test_interleavings.py run with their sessions on different nodes and must match PostgreSQL. Other tests
 cover the load of clients that never retry, large statements, the lock views, and the loss of a node. The soak repeats
-them on stateless gateways, and on a full node with two of those.
+them on stateless gateways, on a full node with two of those, and with lock leases that are granted at every chance.
 """
 
 from __future__ import annotations
@@ -45,11 +45,13 @@ REGIONS: dict[str, Callable[..., AbstractContextManager[list[Server]]]] = {
     "members": region,
     "gateways": gateway_region,
     "mixed": partial(gateway_region, is_mixed=True),
+    "members with leases": partial(region, module="tests.eager_leases"),
+    "gateways with leases": partial(gateway_region, module="tests.eager_leases"),
 }
 
 
 @pytest.fixture(
-    scope="module", params=["members", pytest.param("gateways", marks=soak), pytest.param("mixed", marks=soak)]
+    scope="module", params=[pytest.param(name, marks=() if name == "members" else soak) for name in REGIONS]
 )
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
     with REGIONS[request.param](log_lock_waits="true") as started:

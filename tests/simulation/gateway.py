@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Any, cast
 from unittest.mock import patch
 
 from rocksdict import Checkpoint
@@ -28,6 +29,7 @@ from frontend.services.backend import Backend
 from frontend.services.node_state import NodeOptions, Services
 from frontend.services.region import Region
 from frontend.session.protocol.startup import open_session
+from frontend.transaction.remote_locks import TAKE, Answer, RemoteLocks
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
@@ -38,6 +40,7 @@ from journal.remote.channel import Endpoint
 from journal.remote.gateway_services import GatewayServices
 from storage.comparison import compare
 from storage.view import StorageView
+from tests.eager_leases import EAGER
 from tests.indexes import index_differences
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.loop import SimulatedLoop
@@ -61,6 +64,30 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
         patch("frontend.services.jobs.index_builds.CHUNK_ROWS", 2),
         patch("frontend.services.jobs.index_builds.GONE_SECONDS", 1.0),
     ):
+        yield
+
+
+@contextmanager
+def checked_leases(cluster: Cluster, violation: Callable[[str], None]) -> Iterator[None]:
+    """Check that the lock manager grants every lock that a node reports. Most seeds lease locks at every chance."""
+    report = RemoteLocks.report
+
+    def checked_report(locks: RemoteLocks) -> None:
+        def check(answer: Answer | None) -> None:
+            assert message is not None
+            if answer is not None and answer.granted_count < len(message.requests):
+                violation(f"a lease has granted the conflicting lock {message.requests[answer.granted_count]}")
+
+        message = locks._unreported
+        report(locks)
+        if message is not None:
+            cluster.count("locks reported under a lease")
+            locks._link.request(TAKE, message, check)  # asking again changes nothing
+
+    with ExitStack() as stack:
+        stack.enter_context(patch.object(RemoteLocks, "report", checked_report))
+        for module, constants in EAGER.items() if cluster.seed % 4 else ():
+            stack.enter_context(patch.multiple(module, **cast("dict[str, Any]", constants)))
         yield
 
 
@@ -146,7 +173,7 @@ class Gateways:
                 _flush(view)
                 services.index_builds.poll()
                 region.maintain(has_quorum=replica.leader_name is not None)
-                services.region_locks.frontier.check()
+                services.region_locks.maintain()
                 if any(services.region_locks.owners()):
                     self._cluster.count("locks held for another node")
 
@@ -181,6 +208,9 @@ class Gateways:
                 continue
             if owners := [each.txid for each in self._gateways[node.name].region_locks.owners() if each.process_id]:
                 found.append(f"{node.name} keeps the locks of ended transactions of other nodes: {owners}")
+            for leases in self._gateways[node.name].region_locks._held.values():
+                if any(cast("RemoteLocks", each)._requester.process_id for each in (*leases.users, *leases.unreported)):
+                    found.append(f"{node.name} counts ended transactions among the users of its leases")
             events: list[Event] = list(node.replica.events.read(1))
             replayed.apply(events)
             differences = compare(self.views[node.name], replayed)

@@ -13,7 +13,7 @@ import gc
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
@@ -28,7 +28,7 @@ from tests.checker.history import Transaction
 from tests.simulation.changes import ChangeConsumer
 from tests.simulation.checks import check_history, check_logs
 from tests.simulation.cluster import GEOGRAPHIES, Cluster, SimulatedNode
-from tests.simulation.gateway import Gateways, virtual_slices
+from tests.simulation.gateway import Gateways, checked_leases, virtual_slices
 from tests.simulation.history import History
 from tests.simulation.lists import LIST_SCHEMA, ListClient
 from tests.simulation.loop import Process, SimulatedLoop
@@ -167,7 +167,7 @@ def _run_seed(seed: int, plan: Plan) -> Result:
     with deterministic_world(), virtual_slices(loop), files as directory:
         run = _Run(seed, plan, loop, Path(directory))
         try:
-            with nullcontext() if run.scale_out is None else run.scale_out.running():
+            with nullcontext() if run.scale_out is None else run.scale_out.running(), run.checking_leases():
                 return run.run()
         finally:
             run.close()
@@ -240,6 +240,10 @@ class _Run:
         counts = self._cluster.counts
         trace = self._trace.lines()
         return Result(self._seed, problems, trace, history, self._loop.steps, self._loop.time(), figures, counts)
+
+    def checking_leases(self) -> AbstractContextManager[None]:
+        """Return the context in which nodes that share their row locks must run."""
+        return checked_leases(self._cluster, self._history.violation) if self._plan.region else nullcontext()
 
     def close(self) -> None:
         """Release the real resources of the run."""

@@ -85,13 +85,13 @@ SQL_SLICE = 100
 
 
 def sql_totals(first: int, option: str) -> tuple[float, int]:
-    """Run a slice of seeds, and return (commits per seed, times that a node has held locks for another)."""
+    """Run a slice of seeds, and return (commits per seed, how often locks were both shared and leased)."""
     commits = shared = 0
     for seed in (seeds := range(first, min(first + SQL_SLICE, SQL_SEEDS + 1))):
         result = run_seed(seed, SQL if option == "--sql" else ONE_REGION)
         assert not result.problems, f"{result.problems[0]}\nreplay: python -m tests.simulation {option} --seed {seed}"
         commits += result.figures["commits"]
-        shared += result.counts["locks held for another node"]
+        shared += min(result.counts["locks held for another node"], result.counts["locks reported under a lease"])
     return commits / len(seeds), shared
 
 
@@ -112,7 +112,7 @@ def test_sql_seeds(first: int) -> None:
 @pytest.mark.timeout(120 + SQL_SLICE * 30)
 @pytest.mark.parametrize("first", range(1, SQL_SEEDS + 1, SQL_SLICE))
 def test_row_locks_of_a_region_survive_faults(first: int) -> None:
-    """The ledger stays right, and no lock outlives its transaction, while lock managers crash and are cut off."""
+    """The ledger stays right, and no lock outlives its transaction, while nodes crash and are cut off."""
     assert run_sql_slice(first, "--region")[1]
 
 

@@ -10,6 +10,10 @@ that it began with, so any node serves requests, whether or not it still conside
 A node's messages are handled in order. The release of a committed transaction waits until the manager has applied that
 commit, so that the next holder sees it, and later messages of that node wait behind it. When a link is lost, the locks
 of that node's transactions are released.
+
+The exception to that order is a request that waits for a lease (`frontend.services.locks.lease_table`). It is set
+aside, because the return of the lease may be behind it in the queue. Its transaction sends nothing else until it has
+the answer or gives up.
 """
 
 from __future__ import annotations
@@ -22,7 +26,9 @@ from itertools import count, islice
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.services.locks.lease_table import LeaseTable
 from frontend.services.region import Region
+from frontend.transaction.lock_leases import GRANT, RECALL, RETURN, HeldLeases, Leases, Scope
 from frontend.transaction.locks import LOOK, UPDATE, LockConflict, LockKey, LockTable, Waiter
 from frontend.transaction.remote_locks import (
     AWAITED,
@@ -44,6 +50,7 @@ from frontend.transaction.remote_locks import (
 from journal.event import LockStrength, WriteKind
 from journal.remote.channel import SILENT_SECONDS, Channel, Reply
 from storage.encoding.keys import PREFIX_LENGTH
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from journal.event import Event
@@ -59,6 +66,8 @@ _HURRY_SECONDS = 0.5
 _MESSAGE_WORK = 2
 """Handling a message costs as much as this many of its keys."""
 _WRITE = (b"", int(WriteKind.UPDATE))
+
+_Message = Take | Release | Leases
 
 
 class ViewFrontier:
@@ -154,9 +163,11 @@ class _Peer:
     No message waits in the queue for much longer than `SILENT_SECONDS`, which bounds its length.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, link: Channel) -> None:
+        self.link = link
         self.owners: dict[int, RemoteOwner] = {}
-        self.queue: deque[tuple[Take | Release, Reply, float]] = deque()  # with the monotonic time of arrival
+        self.set_aside: dict[int, Take] = {}  # by owner
+        self.queue: deque[tuple[_Message, Reply, float]] = deque()  # with the monotonic time of arrival
 
 
 class RegionLocks:
@@ -176,27 +187,59 @@ class RegionLocks:
         self._monotonic = monotonic
         self._numbers = count(region.wall_us())  # so that a restarted node does not reuse numbers
         self._peers: dict[Channel, _Peer] = {}
+        self._granted = LeaseTable(table, monotonic)
+        self._held: dict[Channel, HeldLeases] = {}
         region.serve(TAKE, self._on_message)
         region.serve(RELEASE, self._on_message)
+        region.serve(RETURN, self._on_message)
+        region.serve(GRANT, self._on_grant)
+        region.serve(RECALL, self._on_recall)
 
     def table_for(self, requester: Requester) -> LockTable:
         """Return the lock table for a transaction that begins now."""
         link = self._region.coordinator
         if link is None:
             return self._table
-        return RemoteLocks(link, self.frontier, next(self._numbers), requester, self._table)
+        return RemoteLocks(self._leases_from(link), self.frontier, next(self._numbers), requester, self._table)
 
     def owners(self) -> Iterator[RemoteOwner]:
         """Yield the other nodes' transactions that hold or await a lock in this node's table."""
         for peer in self._peers.values():
             yield from peer.owners.values()
 
+    def maintain(self) -> None:
+        """End the waits for snapshots that have timed out, and return unused leases. Call this once a second."""
+        self.frontier.check()
+        self._granted.forget_old_demands()
+        self._held = {link: leases for link, leases in self._held.items() if not link.is_closed}
+        for leases in self._held.values():
+            leases.return_unused(self.frontier.snapshot)
+
+    def leave(self) -> None:
+        """Return all leases before this node stops, so that the next lock holders see its last commits."""
+        for leases in self._held.values():
+            leases.return_all(self.frontier.snapshot)
+
+    # ── this node's leases ─────────────────────────────────────────────────────────────────────────────────────────
+
+    def _leases_from(self, link: Channel) -> HeldLeases:
+        leases = self._held.get(link)
+        if leases is None:
+            leases = self._held[link] = HeldLeases(link)
+        return leases
+
+    def _on_grant(self, link: Channel, granted: Leases, reply: Reply) -> None:
+        self._leases_from(link).add(granted)
+
+    def _on_recall(self, link: Channel, scopes: list[Scope], reply: Reply) -> None:
+        self._leases_from(link).give_back(scopes, self.frontier.snapshot)
+
     # ── serving other nodes ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _on_message(self, link: Channel, message: Take | Release, reply: Reply) -> None:
+    def _on_message(self, link: Channel, message: _Message, reply: Reply) -> None:
         peer = self._peers.get(link)
         if peer is None:
-            peer = self._peers[link] = _Peer()
+            peer = self._peers[link] = _Peer(link)
             link.on_closed.append(self._on_closed)
         peer.queue.append((message, reply, self._monotonic()))
         if len(peer.queue) == 1:
@@ -221,18 +264,28 @@ class RegionLocks:
                 asyncio.get_running_loop().call_soon(self._start_first, peer)
                 return
 
-    def _keys_in(self, peer: _Peer, message: Take | Release) -> int:
+    def _keys_in(self, peer: _Peer, message: _Message) -> int:
+        if isinstance(message, Leases):
+            return len(message.scopes)
         if isinstance(message, Take):
             return len(message.requests)
         owner = peer.owners.get(message.owner)
         return 0 if owner is None else len(owner.locked_keys) - message.kept_count + len(message.weakened)
 
-    def _handle(self, peer: _Peer, message: Take | Release, reply: Reply) -> None:
+    def _handle(self, peer: _Peer, message: _Message, reply: Reply) -> None:
+        if isinstance(message, Leases):
+            self._granted.end(peer.link, message.scopes)
+            return
+        peer.set_aside.pop(message.owner, None)
         owner = peer.owners.get(message.owner)
-        if isinstance(message, Take):
+        if isinstance(message, Take) and self._granted.recall(peer.link, message.requests):
+            peer.set_aside[message.owner] = message
+            self._granted.returned.callbacks.append(partial(self._handle_again, peer, message, reply))
+        elif isinstance(message, Take):
             owner = peer.owners[message.owner] = owner or RemoteOwner(message.process_id, message.database)
             owner.txid = message.txid
             self._take(peer, owner, message, reply)
+            self._grant_leases(peer, message)
         elif owner is not None and not message.kept_count:
             del peer.owners[message.owner]
             self._stop_waiting(owner)
@@ -240,6 +293,16 @@ class RegionLocks:
         elif owner is not None:
             self._release(owner, message)
         _forget_if_unused(peer, message.owner)
+
+    def _handle_again(self, peer: _Peer, message: Take, reply: Reply) -> None:
+        if peer.set_aside.get(message.owner) is message:
+            self._handle(peer, message, reply)
+
+    def _grant_leases(self, peer: _Peer, message: Take) -> None:
+        """Count the message, and grant the leases that are due, once its locks are in the table."""
+        due = self._granted.note_requests(peer.link, message.requests)
+        if due and message.wants_leases and ENABLED.lock_leases:
+            self._granted.grant(peer.link, due, set(peer.owners.values()), self.frontier.snapshot)
 
     def _take(self, peer: _Peer, owner: RemoteOwner, message: Take, reply: Reply) -> None:
         table = self._table
@@ -318,6 +381,7 @@ class RegionLocks:
         peer = self._peers[link]
         snapshot = max([_awaited_snapshot(message) for message, _, _ in peer.queue], default=0)
         peer.queue.clear()
+        peer.set_aside.clear()
         for owner in list(peer.owners.values()):
             self._stop_waiting(owner)
         # A node that has drained closes its links right after its last commits, which the next holders must see.
@@ -327,6 +391,7 @@ class RegionLocks:
         peer = self._peers.pop(link)
         for owner in list(peer.owners.values()):
             self._release_all(owner)
+        self._granted.end(link)
 
     def _release_all(self, owner: RemoteOwner) -> None:
         self._table.release(owner, max(len(owner.locked_keys) - RELEASED_MAX, 0))
@@ -337,8 +402,8 @@ class RegionLocks:
             self._table.ended.discard(owner)
 
 
-def _awaited_snapshot(message: Take | Release) -> int:
-    return message.snapshot if isinstance(message, Release) else 0
+def _awaited_snapshot(message: _Message) -> int:
+    return 0 if isinstance(message, Take) else message.snapshot
 
 
 def _forget_if_unused(peer: _Peer, number: int) -> None:

@@ -87,6 +87,7 @@ class PlannedStatement:
         dependencies: What it needs of the catalog. None if it is not meant for the cache.
         scope: The last scope (`SessionContext.scope`) for which the dependencies were found to hold.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
+        lease_skips: Executions left before it is again tried inline under lock leases (`Runner.write_inline`).
     """
 
     def __init__(
@@ -121,6 +122,7 @@ class PlannedStatement:
         is_short = is_plain and can_run_inline(bound.plan, ignore_scans=True)
         self.tries = TRIES if is_short and ENABLED.optimistic_execution else 0
         self.skips = SKIPS_MAX if self.tries else None
+        self.lease_skips = 0
         self._descriptions: dict[tuple[int, ...], bytes] = {}
 
     def is_valid(self, context: Context, scope: int) -> bool:

@@ -22,7 +22,7 @@ from frontend.settings.settings import COMMIT_FAILURE_SHARE
 from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.lock_requests import lock_for_commit
-from frontend.transaction.locks import LockConflict
+from frontend.transaction.locks import LockConflict, MustRetry
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
 from frontend.wire.internal_errors import as_sql_error
@@ -148,28 +148,35 @@ class SessionCommit:
         done(None)
 
     def _lock_for_commit(self, transaction: Transaction) -> bool:
-        """Lock the rows of an optimistic transaction, and return whether another node must confirm the locks."""
+        """Lock the rows of an optimistic transaction, and return whether that needs an answer of another node."""
         try:
             lock_for_commit(transaction)
+        except MustRetry:
+            return True
         except LockConflict as busy:
             raise self.error_for(_verdict_of(busy)) from None
         return transaction.lock_manager is not None and transaction.lock_manager.is_remote
 
     def _propose_when_confirmed(self, transaction: Transaction) -> None:
-        def resume() -> None:
+        def resume(_: None = None, failure: BaseException | None = None) -> None:
             try:
+                if failure is not None:
+                    raise failure
                 for _ in steps:
                     return  # until the lock manager answers
                 self._services.committer.propose(transaction, self._provenance, self._metadata, self._decided)
             except LockConflict as busy:
                 self._decided(_verdict_of(busy))
-            except Exception as failure:
-                self._rejected(None, failure)
+            except Exception as error:
+                self._rejected(None, error)
 
         assert transaction.lock_manager is not None
         transaction.proposed = True  # the COMMIT goes on even if the client disconnects
         steps = transaction.lock_manager.confirming(transaction, resume)
-        resume()
+        if transaction.lock_manager.is_remote:
+            resume()
+        else:
+            waiting.start(partial(lock_for_commit, transaction), resume)  # there it can wait for a recall
 
     def metadata(self) -> tuple[Provenance, bytes]:
         """Return the provenance and client metadata (`boreal.metadata`) for this session's proposals."""

@@ -77,7 +77,8 @@ class DeferredConstraints:
         self._restorers.setdefault("deferred", restore)
         lock_count = len(transaction.buffer.locks)
         # Others may commit while a check waits for a row or for its lock.
-        may_be_stale = transaction.has_remote_locks or (transaction.takes_locks and transaction.store.is_remote)
+        is_partial = transaction.lock_manager is not None and transaction.lock_manager.is_partial
+        may_be_stale = transaction.takes_locks and (is_partial or transaction.store.is_remote)
         try:
             try:
                 yield from checks

@@ -33,7 +33,8 @@ from frontend.sql.compiler.triggers import NO_ACTION, Event
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
-from frontend.transaction.locks import LockConflict, WritesTooMuch
+from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
+from frontend.transaction.remote_locks import RemoteLocks
 from storage import optimizations
 from storage.catalog.objects import Table
 from storage.catalog.partitions import ancestors, has_columns_of, subtree, with_descendants
@@ -70,6 +71,9 @@ UNMEASURED_SECONDS = 0.001
 
 SHORT_SECONDS = 0.002
 """CPU time that a short statement may use after `UNMEASURED_SECONDS`. The two add up to a task's time slice."""
+
+LEASE_SKIPS = 32
+"""How often a plan goes straight to a task after an inline attempt for which the node's lock leases did not suffice."""
 
 
 class TimeSliceExceeded(Exception):
@@ -385,11 +389,40 @@ class Runner:
             raise MustWait
         transaction = state.transaction
         if transaction.has_remote_locks and planned.writes:
-            raise MustWait
+            return self._write_under_leases(planned, state)
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
         transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
+
+    def _write_under_leases(self, planned: PlannedStatement, state: ExecutionState) -> Any:
+        """Do what `write_inline` does at a node that is not the lock manager, if its leases grant all the locks.
+
+        That is known only afterward, so the plan must be one that can be repeated without a trace.
+        """
+        transaction, locks = state.transaction, state.transaction.lock_manager
+        assert isinstance(locks, RemoteLocks)
+        is_repeatable = not (planned.bound.volatile or planned.bound.calls_routines)
+        if not (is_repeatable and locks.has_leases) or transaction.read_only or transaction.is_strict:
+            raise MustWait
+        if planned.lease_skips:
+            planned.lease_skips -= 1
+            raise MustWait
+        planned.lease_skips = LEASE_SKIPS
+        meter = transaction.meter
+        counted = meter.read, meter.written
+        transaction.depend(planned.relations)
+        try:
+            rows = planned.compiled.run_inline(state)
+        except SqlError:  # It is not final before the locks are confirmed.
+            if self.session.replies.worker_side is not None:
+                raise
+        else:
+            if locks.confirm_by_lease(transaction):
+                planned.lease_skips = 0
+                return rows
+        meter.read, meter.written = counted
+        raise MustRetry
 
     def run_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
         """Run a statement that is expected to read few rows in one call, with a CPU time limit; return its rows.
