@@ -239,11 +239,11 @@ class LockTable:
             raise LockConflict(key, strength)
 
     def share(self, key: LockKey, transaction: LockOwner) -> None:
-        """Acquire a KEY SHARE lock, or raise `LockConflict`.
+        """Acquire a KEY SHARE lock, or raise `LockConflict`. A row needs `require` if the table `is_partial`.
 
         Hot path: every writing statement takes this lock on its tables and on the rows that its foreign keys reference.
         """
-        if key in self.held or key in self.queues or self.is_partial:
+        if key in self.held or key in self.queues:
             self.require(key, transaction, KEY_SHARE)
             return
         sharers = self.shares.get(key)

@@ -332,7 +332,7 @@ class Transaction(Reader):
         """
         if self.takes_locks:
             assert self.lock_manager is not None
-            if strength == KEY_SHARE:
+            if strength == KEY_SHARE and not self.lock_manager.is_partial:
                 self.lock_manager.share(key, self)
             else:
                 self.lock_manager.require(key, self, STRENGTH_OF_LOCK[strength])

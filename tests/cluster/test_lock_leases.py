@@ -46,7 +46,7 @@ def lease(node: Server, session: Connection) -> None:
     """Write to `t` until the node holds its leases."""
     before = -1.0
     while before != (before := round_trips(node)):
-        session.execute("UPDATE t SET v = v WHERE id = 3")
+        session.execute("DELETE FROM t WHERE id = 3; INSERT INTO t VALUES (3, 0)")
 
 
 class Leased(Sessions):
@@ -159,7 +159,7 @@ def test_a_foreign_key_check_waits_for_a_delete(leased: Leased, other: Connectio
     other.execute("CREATE TABLE child (id int REFERENCES t)")
     try:
         lease(leased.node, leased.second)
-        leased.second.execute("BEGIN; DELETE FROM t WHERE id = 1")
+        leased.hold("DELETE FROM t WHERE id = 1")
         waiting = leased.blocked(other, "INSERT INTO child VALUES (1)")
         leased.second.execute("COMMIT")
         with pytest.raises(errors.ForeignKeyViolation):

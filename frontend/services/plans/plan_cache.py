@@ -90,6 +90,8 @@ class PlannedStatement:
         lease_skips: Executions left before it is again tried inline under lock leases (`Runner.write_inline`).
     """
 
+    lease_skips = 0
+
     def __init__(
         self,
         bound: BoundStatement,
@@ -122,7 +124,6 @@ class PlannedStatement:
         is_short = is_plain and can_run_inline(bound.plan, ignore_scans=True)
         self.tries = TRIES if is_short and ENABLED.optimistic_execution else 0
         self.skips = SKIPS_MAX if self.tries else None
-        self.lease_skips = 0
         self._descriptions: dict[tuple[int, ...], bytes] = {}
 
     def is_valid(self, context: Context, scope: int) -> bool:
