@@ -132,7 +132,7 @@ _LOADED = "CREATE TABLE IF NOT EXISTS loaded (id int PRIMARY KEY, name text)"
 def _load_rows(side: Side, chance: Random) -> None:
     session = side.sessions[False]
     with session.transaction():
-        (last,) = session.execute("SELECT coalesce(max(id), 0) FROM loaded").fetchall()[0]
+        last = int(str(session.execute("SELECT coalesce(max(id), 0) FROM loaded").fetchall()[0][0]))
         for number in range(last + 1, last + 101):
             session.execute("INSERT INTO loaded VALUES (%s, %s)", (number, f"row {number}"))
 
