@@ -136,9 +136,13 @@ def find_zone(name: str) -> Zone | None:
     if canonical is not None:
         return FixedZone(canonical, 0, "GMT" if "gmt" in lowered or lowered == "greenwich" else "UTC")
     canonical_name = zone_names().get(lowered)
-    if canonical_name is not None:
-        return Zone(canonical_name, zoneinfo.ZoneInfo(canonical_name))
-    return _posix_zone(name)
+    if canonical_name is None:
+        return _posix_zone(name)
+    rules = zoneinfo.ZoneInfo(canonical_name)
+    offset = rules.utcoffset(None)  # Only a zone whose offset has never changed has one without a date.
+    if offset is not None:
+        return FixedZone(canonical_name, int(offset.total_seconds()), rules.tzname(None))
+    return Zone(canonical_name, rules)
 
 
 def _posix_zone(name: str) -> Zone | None:

@@ -147,3 +147,5 @@ SELECT jsonb_populate_recordset(1, '[]');
 SELECT * from jsonb_populate_recordset(null::text, '[]');
 SELECT power(1e-20::numeric, 123.456);
 SELECT power(1e-5::numeric, 12.3), power(0.001, 50.5), exp(-500.5::numeric), exp(-5000::numeric), power(1e-20::numeric, 800.5);
+SELECT zone, ('06:55:31 ' || zone)::timetz, timestamptz '1800-01-01 00:00+00' AT TIME ZONE zone FROM unnest('{GMT+0,Etc/GMT+3,Etc/GMT-14,GMT0}'::text[]) zone;
+SELECT '06:55:31 Europe/Berlin'::timetz;
