@@ -74,6 +74,11 @@ def parse_float4(text: str) -> float:
     """Parse real input. Raises 22P02 for invalid syntax and 22003 on float32 overflow or underflow."""
     value, body = _parse(text, "real")
     narrow = round_to_float4(value)
+    # Rounding twice goes wrong only if the first rounding has landed exactly between two reals.
+    if narrow != value and (math.frexp(value)[0] * (1 << 25)).is_integer() and _NUMBER.match(body):
+        exact = Decimal(body)
+        if exact != value:
+            narrow = round_to_float4(math.nextafter(value, math.inf if exact > value else -math.inf))
     if body and (math.isinf(narrow) or (narrow == 0 and _is_nonzero_literal(body))):
         raise SqlError("22003", f'"{body}" is out of range for type real')
     return narrow

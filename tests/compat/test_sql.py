@@ -21,7 +21,15 @@ from tests.soak import sample, soak
 
 SCRIPTS = sorted((Path(__file__).parent / "sql").glob("*.sql"))
 
-WITH_OIDS = ("composites", "declared_types", "domains", "enums", "geometry_domains", "json_to_types")
+WITH_OIDS = (
+    "composites",
+    "declared_types",
+    "domains",
+    "enums",
+    "geometry_domains",
+    "json_to_types",
+    "nested_assignments",
+)
 """Scripts whose binary results contain OIDs of user-defined types, which differ between servers.
 
 `test_user_types.py` covers such values.

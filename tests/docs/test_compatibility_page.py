@@ -22,8 +22,9 @@ REFUSED: dict[str, list[str]] = {
     "`WHERE CURRENT OF`": [
         "BEGIN; DECLARE c CURSOR FOR SELECT * FROM page_t; DELETE FROM page_t WHERE CURRENT OF c",
     ],
-    "`INSERT … ON CONFLICT` on a view": [
-        "CREATE VIEW page_v AS SELECT * FROM page_t; INSERT INTO page_v VALUES (1) ON CONFLICT DO NOTHING",
+    "`ON CONFLICT DO UPDATE` on a view with `security_barrier`": [
+        "CREATE TABLE page_k (k int PRIMARY KEY); CREATE VIEW page_v WITH (security_barrier) AS TABLE page_k; "
+        "INSERT INTO page_v VALUES (1) ON CONFLICT (k) DO UPDATE SET k = 2",
     ],
     "`INSERT` into a view that selects `ctid`": [
         "CREATE VIEW page_v AS SELECT a, ctid AS place FROM page_t; INSERT INTO page_v (a) VALUES (1)",
@@ -33,9 +34,8 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TEMP TABLE page_own (a int); CREATE TYPE pg_temp.page_type AS ENUM ('a')",
         "CREATE TEMP SEQUENCE page_own; CREATE TABLE page_x (a int DEFAULT nextval('page_own'))",
     ],
-    "`CREATE TABLE AS EXECUTE`": ["PREPARE page_p AS SELECT 1; CREATE TABLE page_as AS EXECUTE page_p"],
-    "`SEARCH` and `CYCLE` clauses": [
-        "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 3) "
+    "`DISTINCT` or `GROUP BY` in the recursive term of a query with `SEARCH` or `CYCLE`": [
+        "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT DISTINCT n + 1 FROM r WHERE n < 3) "
         "SEARCH DEPTH FIRST BY n SET o SELECT * FROM r",
     ],
     "Databases with an encoding other than UTF8": ["CREATE DATABASE page_d ENCODING 'LATIN1'"],
@@ -45,9 +45,8 @@ REFUSED: dict[str, list[str]] = {
         "CREATE UNIQUE INDEX ON page_u (a) WHERE a > 2; "
         "PREPARE page_q AS INSERT INTO page_u VALUES (1) ON CONFLICT (a) WHERE a > $1 DO NOTHING",
     ],
-    "Assignment to a nested field of a composite column": [
-        "CREATE TYPE page_i AS (x int); CREATE TYPE page_o AS (i page_i); CREATE TABLE page_n (o page_o); "
-        "INSERT INTO page_n (o.i.x) VALUES (1)",
+    "A volatile subscript before a field in an assignment, as in `SET a[nextval(…)].f = 1`": [
+        "CREATE TYPE page_i AS (x int); CREATE TABLE page_n (a page_i[]); UPDATE page_n SET a[random() * 2].x = 1",
     ],
     "Changing the type of a composite type's attribute that a stored expression references": [
         "CREATE TYPE page_c AS (x int); CREATE DOMAIN page_d AS page_c CHECK ((VALUE).x > 0); "

@@ -99,8 +99,7 @@ class SessionEnvironment:
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
         client = self._client
-        if not isinstance(query, ast.Select):
-            raise unsupported("CREATE TABLE AS EXECUTE")
+        assert isinstance(query, ast.Select)
         client.block.current()
         if stored:
             planned = client.services.planner.plan_stored(client.context, query)

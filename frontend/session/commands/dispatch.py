@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from frontend.access.privileges import Principal, denied, object_kind, restricted
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
@@ -450,6 +452,12 @@ def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps
     transaction = client.block.current()
     if transaction.read_only and not isinstance(node, ast.Vacuum):
         raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
+    if isinstance(node, ast.CreateTable) and isinstance(node.query, ast.Execute):
+        prepared = client.statements.find(node.query.name)
+        if not isinstance(prepared.node, ast.Select) or prepared.node.into is not None:
+            raise SqlError("42809", "prepared statement is not a SELECT")
+        arguments = Arguments(_values(client, prepared, node.query), prepared.parameters)
+        node = msgspec.structs.replace(node, query=prepared.node)
     if client.block.statement.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
         transaction.buffer.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)

@@ -20,6 +20,8 @@ from frontend.sql.binder.expressions import (
     bind_index,
     bind_jsonb_index,
     field_at,
+    select_field,
+    subscripted,
 )
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query, StatementBinding, reference
@@ -28,6 +30,7 @@ from frontend.sql.binder.write_targets import default_value
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
+from frontend.sql.plan.walk import is_volatile
 from frontend.types import geometry, oids
 from storage.catalog.objects import Column, Table
 from storage.catalog.type_oids import HSTORE, form_of
@@ -176,6 +179,10 @@ def part_type(binding: StatementBinding, column: Column, written: ast.InsertColu
     `assign_part`.
     """
     types = binding.types
+    written, rest = _split(written)
+    if rest is not None:
+        type_oid, typmod = part_type(binding, column, written)
+        return part_type(binding, msgspec.structs.replace(column, type=type_oid, typmod=typmod), rest)
     indexes = _indexes(written)
     if not indexes:
         fields = types.fields(column.type) or ()
@@ -189,12 +196,28 @@ def part_type(binding: StatementBinding, column: Column, written: ast.InsertColu
     return element or types.base(column.type)[0], column.typmod
 
 
+def _split(written: ast.InsertColumn) -> tuple[ast.InsertColumn, ast.InsertColumn | None]:
+    """Split a target into its first field or run of subscripts, and the steps after that, if there are any."""
+    steps = written.steps
+    count = next((place for place, step in enumerate(steps) if isinstance(step, str)), len(steps)) or 1
+    if count == len(steps):
+        return written, None
+    return msgspec.structs.replace(written, steps=steps[:count]), msgspec.structs.replace(written, steps=steps[count:])
+
+
 def _indexes(written: ast.InsertColumn) -> list[ast.Index]:
-    """Return the subscripts of an assignment target, or an empty list if the target is a field."""
-    indexes = [step for step in written.steps if isinstance(step, ast.Index)]
-    if len(indexes) != len(written.steps) and len(written.steps) > 1:
-        raise unsupported("assignment to a part of a field of a composite column", position=written.position)
-    return indexes
+    """Return the subscripts of a target that `_split` has returned, or an empty list if the target is a field."""
+    return [step for step in written.steps if isinstance(step, ast.Index)]
+
+
+def _current_part(query: Query, whole: logical.Expression, written: ast.InsertColumn) -> logical.Expression:
+    """Bind the field or element of `whole` inside which a statement assigns a smaller part."""
+    if not (indexes := _indexes(written)):
+        return select_field(query, whole, str(written.steps[0]), written.position)
+    part = subscripted(query, whole, indexes)
+    if isinstance(part, logical.Subscript) and is_volatile(part.subscripts):  # They would be evaluated twice.
+        raise unsupported("a volatile subscript before a field in an assignment", position=written.position)
+    return part
 
 
 def assign_part(
@@ -212,10 +235,16 @@ def assign_part(
     binding = query.binding
     types = binding.types
     position = written.position
+    written, rest = _split(written)
     indexes = _indexes(written)
     whole = before
     while isinstance(whole, logical.Cast) and whole.path.method == "domain":
         whole = whole.operand  # check the domain only after all parts are assigned
+    if rest is not None:
+        part = _current_part(query, whole, written)
+        name = column.name if indexes else str(written.steps[0])
+        inner = msgspec.structs.replace(column, name=name, type=part.type, typmod=part.typmod)
+        value = assign_part(query, inner, rest, value, part)
     if not indexes:
         return _assign_field(binding, column, whole, written, value)
     if column.type == oids.JSONB:

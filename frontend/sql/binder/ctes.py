@@ -76,6 +76,8 @@ def _bind_plain(query: Query, entry: CommonTableEntry) -> None:
     from frontend.sql.binder.queries import bind_query
 
     table = entry.node
+    if table.traversals:
+        raise SqlError("42601", "WITH query is not recursive", position=table.position)
     binding = query.binding
     entry.state = "binding"
     modifies = False
@@ -116,7 +118,9 @@ def _renamed(entry: CommonTableEntry, columns: Sequence[logical.Column]) -> tupl
 
 def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
     """Bind a WITH query that refers to itself."""
+    from frontend.sql.binder import traversals
     from frontend.sql.binder.queries import bind_query, projected
+    from frontend.sql.binder.targets import Target
 
     select = entry.node.query
     if not isinstance(select, ast.Select):
@@ -137,10 +141,25 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
     base_body = bind_query(binding, select.left, outer)
     positions = [target.position for target in base_body.targets]
     base = base_body.finish()
-    entry.columns = _renamed(entry, base.columns)
+    entry.columns = _renamed(entry, own := base.columns)
+    names = [column.name for column in entry.columns]
+    if entry.node.traversals:
+        traversals.check_clauses(entry.node, select, names)
+        base = traversals.with_added_columns(outer, entry.node, names, base, is_step=False)
+        entry.columns = base.columns
     step = bind_query(binding, select.right, outer, resolve_unknowns=False)
-    columns = _unite(query, entry, base.columns, positions, step)
-    recursive_step = projected(step)
+    columns = _unite(query, entry, own, positions, step) + base.columns[len(own) :]
+    if entry.node.traversals:
+        if entry.self_reference is not step.query:
+            raise SqlError(
+                "0A000",
+                f'with a SEARCH or CYCLE clause, the recursive reference to WITH query "{entry.name}" must be at the '
+                "top level of its right-hand SELECT",
+            )
+        step.targets += [Target(column.name, reference(column)) for column in entry.extended]
+        recursive_step = traversals.with_added_columns(outer, entry.node, names, projected(step), is_step=True)
+    else:
+        recursive_step = projected(step)
     if outer is not query:
         # The recursive query has its own WITH clause, which both terms need.
         base, recursive_step = wrap_with(outer, base), wrap_with(outer, recursive_step)
@@ -180,7 +199,7 @@ def _unite(
     assert entry.columns is not None
     binding = query.binding
     columns = []
-    for place, (column, target, named) in enumerate(zip(base, step.targets, entry.columns, strict=True)):
+    for place, (column, target, named) in enumerate(zip(base, step.targets, entry.columns, strict=False)):
         left: logical.Expression = reference(column)
         common = common_type(binding, [left, target.expression], "UNION")
         assert common is not None
@@ -324,4 +343,9 @@ def bind_reference(
     )
     source = PlanSource(query, alias, plan)
     scope = [ScopeColumn(column.name, column.type, column.typmod, expression=reference(column)) for column in columns]
+    if added := sum([1 + (clause.mark is not None) for clause in entry.node.traversals]):
+        if is_inside:
+            entry.extended = tuple(columns[-added:])
+        for each in scope[-added:]:
+            each.is_hidden = query is not owner  # As in PostgreSQL, also in the subqueries of the main query.
     return source, [NamespaceItem(alias, rename(scope, item.alias), source)]

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.sql.binder.assignments import Assigned, assign_part, bind_assignments, part_type
 from frontend.sql.binder.coercion import coerce_to
 from frontend.sql.binder.ctes import bind_with, wrap_with
@@ -37,8 +37,8 @@ from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_ta
 from frontend.sql.binder.triggers import bind_target
 from frontend.sql.binder.updatable_views import (
     WrittenView,
-    as_named_table,
     base_table,
+    bind_view_assignments,
     check_distinct,
     check_writable,
     view_target,
@@ -119,26 +119,34 @@ class InsertBinding:
         self.row_ids = new_row_ids(query, self.table)
         self.written: WrittenView | None = None
         if self.view is not None:
-            if node.on_conflict is not None:
-                raise unsupported("ON CONFLICT on a view", position=node.on_conflict.position)
-            self.written = view_target(
-                query,
-                self.view,
-                _written_name(node.relation, node.alias),
-                self.schema if node.alias is None else None,
-                "INSERT",
-                self.row_ids,
-                self._row_item,
-                self.privileges,
-            )
+            self.written = self._view_over(self.view, self.row_ids, *self._names())
         self.columns = self._target_columns()
         # The target is hidden until RETURNING, but registered so that naming it in VALUES reports "invalid reference"
         # instead of a missing table.
         RowSource(query, _written_name(node.relation, node.alias), self.table.columns, self.table)
 
-    def _row_item(self, table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
-        privileges = self.binding.require(table, "", self.query, above)
-        return row_namespace(self.query, alias, table.columns, by_number(table, self.row_ids), None, table, privileges)
+    def _names(self) -> tuple[str, str | None]:
+        """Return the name of the target in expressions, and its schema unless it has an alias."""
+        return _written_name(self.node.relation, self.node.alias), self.schema if self.node.alias is None else None
+
+    def _view_over(self, view: View, ids: tuple[int, ...], name: str, schema: str | None) -> WrittenView:
+        def table_row(table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
+            privileges = self.binding.require(table, "", self.query, above)
+            return row_namespace(self.query, alias, table.columns, by_number(table, ids), None, table, privileges)
+
+        return view_target(self.query, view, name, schema, "INSERT", ids, table_row, self.privileges)
+
+    def _row_item(self, ids: tuple[int, ...], is_excluded: bool) -> NamespaceItem:
+        """Return the target's columns over the row with these column ids."""
+        name, schema = ("excluded", None) if is_excluded else self._names()
+        if self.view is not None:
+            return self._view_over(self.view, ids, name, schema).item
+        table, query = self.table, self.query
+        shown = None if is_excluded else table
+        item = row_namespace(query, name, table.columns, by_number(table, ids), schema, shown, self.privileges)
+        if is_excluded and isinstance(item.source, RowSource):
+            item.source.row_type = table.type or oids.RECORD
+        return item
 
     def _default(self, column: Column) -> logical.Expression:
         """Bind a column's default. View defaults override the table's, and the outermost view wins."""
@@ -214,26 +222,12 @@ class InsertBinding:
         row_ids = self.row_ids
         updates = node.on_conflict is not None and node.on_conflict.assignments
         target = bind_target(binding, self.table, row_ids, ("INSERT", "UPDATE") if updates else ("INSERT",))
-        name = _written_name(node.relation, node.alias)
-        shown_schema = self.schema if node.alias is None else None
         on_conflict = None
         if node.on_conflict is not None:
             on_conflict = bind_on_conflict(
-                query, node.on_conflict, self.table, name, shown_schema, target, self.privileges
+                query, node.on_conflict, target, self.privileges, self._row_item, self.written
             )
-        query.namespace = [
-            self.written.item
-            if self.written is not None
-            else row_namespace(
-                query,
-                name,
-                self.table.columns,
-                by_number(self.table, row_ids),
-                shown_schema,
-                self.table,
-                self.privileges,
-            )
-        ]
+        query.namespace = [self._row_item(row_ids, False) if self.written is None else self.written.item]
         xmax = logical.Column(id=binding.new_id(), name="xmax", type=oids.XID)
         binding.owners[xmax.id] = query
         for item in query.namespace:
@@ -428,10 +422,9 @@ def _is_general(select: ast.Select) -> bool:
 
 @dataclass(slots=True)
 class _Target:
-    """The target of an UPDATE or DELETE. `names` is the table with the column names that the statement uses."""
+    """The target of an UPDATE or DELETE."""
 
     table: Table
-    names: Table
     source: TableSource
     row_ids: tuple[int, ...]
     privileges: RequiredPrivileges
@@ -451,7 +444,7 @@ def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Targe
         source.is_only = item.only
         set_lateral(names, True, False)
         query.namespace.extend(names)
-        return _Target(relation, relation, source, row_ids, source.privileges)
+        return _Target(relation, source, row_ids, source.privileges)
     table = base_table(query.binding, relation, command)
     row_ids = new_row_ids(query, table)
     privileges = query.binding.require(relation, privilege_codes, query)
@@ -465,8 +458,7 @@ def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Targe
     written = view_target(query, relation, alias, shown_schema, command, row_ids, make, privileges)
     set_lateral([written.item], True, False)
     query.namespace.append(written.item)
-    names_of = as_named_table(table, relation, written)
-    return _Target(table, names_of, made[0], row_ids, privileges, relation, written)
+    return _Target(table, made[0], row_ids, privileges, relation, written)
 
 
 def _bind_sources(
@@ -496,23 +488,14 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     target = _bind_target_item(query, node.target, "UPDATE")
     source = target.source
     sources, condition = _bind_sources(query, target, node.from_, node.where)
+    row_item = query.namespace[0]
     if target.view is not None and target.written is not None:
-        for assignment in node.assignments:
-            for column in assignment.columns:
-                check_writable(target.view, target.written, column.name, "UPDATE")
-        check_distinct(target.table, target.written, [one.name for item in node.assignments for one in item.columns])
-    assigned: Assigned = bind_assignments(
-        query,
-        target.names,
-        query.namespace[0],
-        node.assignments,
-        in_view=target.written is not None,
-    )
-    if target.written is None:
-        target.privileges.updated.update([number for number, _ in assigned.values])
+        assigned = bind_view_assignments(
+            query, target.table, target.view, target.written, row_item, node.assignments, "UPDATE"
+        )
     else:
-        names = [column.name for item in node.assignments for column in item.columns]
-        target.written.require_columns(names, lambda privileges: privileges.updated)
+        assigned = bind_assignments(query, target.table, row_item, node.assignments)
+        target.privileges.updated.update([number for number, _ in assigned.values])
     key = source.use(logical.ROW_KEY)
     row = source.use(logical.WHOLE_ROW)
     source.close()

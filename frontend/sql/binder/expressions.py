@@ -479,20 +479,24 @@ def _array_of(query: Query, member: int, position: int) -> int:
 @binds(ast.Subscript)
 def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
     """Bind a subscript: an array element, an array slice, or a member of jsonb or hstore."""
-    operand = bind(query, node.operand)
+    return subscripted(query, bind(query, node.operand), node.indexes)
+
+
+def subscripted(query: Query, operand: logical.Expression, indexes: Sequence[ast.Index]) -> logical.Expression:
+    """Apply subscripts to a bound value."""
     binding = query.binding
     types = binding.types
     if operand.type == oids.JSONB:
-        return _jsonb_member(query, operand, node)
+        return _jsonb_member(query, operand, indexes)
     if form_of(operand.type) == HSTORE:
-        key = bind_hstore_index(query, node.indexes)
+        key = bind_hstore_index(query, indexes)
         return call_by_name(binding, "hstore.fetchval", (HSTORE_OID, oids.TEXT), [operand, key], operand.position)
     element = types.subscripted(operand.type)
     if (base := types.base(operand.type)[0]) in geometry.ELEMENTS:
         operand = coerce_to(binding, operand, base, -1, "i") or operand
-        if any(index.slice for index in node.indexes):
+        if any(index.slice for index in indexes):
             raise SqlError("0A000", "slices of fixed-length arrays not implemented")
-    if operand.type == oids.NAME and len(node.indexes) == 1 and not node.indexes[0].slice:
+    if operand.type == oids.NAME and len(indexes) == 1 and not indexes[0].slice:
         element = oids.CHAR  # name is a 0-based array of characters; pg_dump uses typname[0]
     if not element:
         raise SqlError(
@@ -500,11 +504,11 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
             f"cannot subscript type {types.name(operand.type)} because it does not support subscripting",
             position=operand.position,
         )
-    if len(node.indexes) > DIMENSIONS_MAX:
-        count = f"number of array dimensions ({len(node.indexes)}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
+    if len(indexes) > DIMENSIONS_MAX:
+        count = f"number of array dimensions ({len(indexes)}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
         raise SqlError("54000", count)
-    is_slice = any(index.slice for index in node.indexes)
-    subscripts = tuple([bind_index(query, index, is_slice) for index in node.indexes])
+    is_slice = any(index.slice for index in indexes)
+    subscripts = tuple([bind_index(query, index, is_slice) for index in indexes])
     if is_trigger_arguments(query.binding, operand):
         subscripts = tuple([(shifted(query, lower, 1), shifted(query, upper, 1)) for lower, upper in subscripts])
     return logical.Subscript(
@@ -574,10 +578,10 @@ def bind_hstore_index(query: Query, indexes: Sequence[ast.Index]) -> logical.Exp
     return key
 
 
-def _jsonb_member(query: Query, operand: logical.Expression, node: ast.Subscript) -> logical.Expression:
+def _jsonb_member(query: Query, operand: logical.Expression, indexes: Sequence[ast.Index]) -> logical.Expression:
     binding = query.binding
     path: list[logical.Expression] = []
-    for index in node.indexes:
+    for index in indexes:
         text = coerce_to(binding, bind_jsonb_index(query, index), oids.TEXT, -1, "a")
         assert text is not None
         path.append(text)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import fields, replace
 from typing import Any
 
@@ -9,18 +10,18 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.assignments import bind_assignments
 from frontend.sql.binder.collations import derive
 from frontend.sql.binder.expressions import bind, bind_clause
-from frontend.sql.binder.scopes import RowSource
+from frontend.sql.binder.scopes import NamespaceItem
 from frontend.sql.binder.statement import Query
-from frontend.sql.binder.stored_expressions import row_namespace
-from frontend.sql.binder.write_targets import by_number, new_row_ids
+from frontend.sql.binder.updatable_views import WrittenView, bind_view_assignments
+from frontend.sql.binder.write_targets import new_row_ids
 from frontend.sql.executor.dml_errors import no_arbiter
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.sql.plan.walk import conjuncts, without_collate
-from frontend.types import oids
 from frontend.types.collations import require_collation
-from storage.catalog.objects import Constraint, Table
+from storage.catalog.objects import Constraint, Sequence, Table, View
 
 RequiredEqualities = tuple[tuple[logical.Expression, logical.Expression], ...]
 """(parameter expression, constant) pairs that must be equal at execution time for the inferred index to apply.
@@ -32,20 +33,21 @@ PostgreSQL infers the index at execution time, when the parameter values are kno
 def bind_on_conflict(
     query: Query,
     node: ast.OnConflict,
-    table: Table,
-    name: str,
-    schema: str | None,
     target: logical.WriteTarget,
     privileges: RequiredPrivileges,
+    row_item: Callable[[tuple[int, ...], bool], NamespaceItem],
+    written: WrittenView | None,
 ) -> logical.OnConflict:
-    """Bind ON CONFLICT over the existing row (named `name`) and the proposed row (`excluded`).
+    """Bind ON CONFLICT over the existing row and the proposed row (`excluded`).
 
     Args:
-        schema: The table's schema, or None if the table has an alias and so cannot be schema-qualified.
-        privileges: The privileges that the INSERT requires on the table. Index inference adds SELECT on the index's
+        privileges: The privileges that the INSERT requires on its target. Index inference adds SELECT on the index's
             columns, and DO UPDATE adds UPDATE.
+        row_item: Returns the target's columns over a row with these column ids, given whether the row is `excluded`.
+        written: The view through which the statement writes, if any.
     """
-    arbiters, promised = _infer(query, node, table, name, schema, target, privileges)
+    table = target.table
+    arbiters, promised = _infer(query, node, target, privileges, row_item)
     existing = new_row_ids(query, table)
     excluded = new_row_ids(query, table)
     do_nothing = logical.OnConflict(
@@ -58,16 +60,17 @@ def bind_on_conflict(
     )
     if node.assignments is None:
         return do_nothing
-    query.namespace = [
-        row_namespace(query, "excluded", table.columns, by_number(table, excluded), privileges=privileges),
-        row_namespace(query, name, table.columns, by_number(table, existing), schema, table, privileges),
-    ]
-    proposed = query.namespace[0].source
-    assert isinstance(proposed, RowSource)
-    proposed.row_type = table.type or oids.RECORD
-    assigned = bind_assignments(query, table, query.namespace[1], node.assignments)
+    query.namespace = [row_item(excluded, True), row_item(existing, False)]
     privileges.privilege_codes.add("w")
-    privileges.updated.update([number for number, _ in assigned.values])
+    if written is None:
+        assigned = bind_assignments(query, table, query.namespace[1], node.assignments)
+        privileges.updated.update([number for number, _ in assigned.values])
+    elif written.barrier:  # The conflicting row may be one that the view hides.
+        raise unsupported("ON CONFLICT DO UPDATE on a view with security_barrier", position=node.position)
+    else:
+        view = privileges.relation
+        assert isinstance(view, View)
+        assigned = bind_view_assignments(query, table, view, written, query.namespace[1], node.assignments, "INSERT")
     if assigned.records:
         raise unsupported("assignment of several columns from a sub-SELECT in ON CONFLICT DO UPDATE")
     where = bind_clause(query, node.where, "WHERE") if node.where else None
@@ -77,11 +80,9 @@ def bind_on_conflict(
 def _infer(
     query: Query,
     node: ast.OnConflict,
-    table: Table,
-    name: str,
-    schema: str | None,
     target: logical.WriteTarget,
     privileges: RequiredPrivileges,
+    row_item: Callable[[tuple[int, ...], bool], NamespaceItem],
 ) -> tuple[tuple[int, ...], RequiredEqualities]:
     """Infer the arbiter indexes and return (index OIDs, equalities to check at execution time).
 
@@ -99,15 +100,14 @@ def _infer(
             )
         return (), ()
     if wanted.constraint is not None:
-        constraint = _unique_constraint(table, wanted.constraint)
+        constraint = _unique_constraint(privileges.relation, wanted.constraint)
         if constraint.kind == "x" and node.assignments is not None:
             raise SqlError("42809", "ON CONFLICT DO UPDATE not supported with exclusion constraints")
         for number in constraint.columns:
             privileges.select(number)
         query.binding.constraints.add(constraint.oid)
         return (constraint.index,), ()
-    ids = by_number(table, target.row_ids)
-    query.namespace = [row_namespace(query, name, table.columns, ids, schema, table, privileges)]
+    query.namespace = [row_item(target.row_ids, False)]
     keys: list[logical.Expression] = []
     collations: list[tuple[logical.Expression, int]] = []
     for element in wanted.elements:
@@ -158,8 +158,8 @@ def _infer(
     return (promising[0][0],), promising[0][1]
 
 
-def _unique_constraint(table: Table, name: str) -> Constraint:
-    for constraint in table.constraints:
+def _unique_constraint(table: Table | View | Sequence | VirtualRelation, name: str) -> Constraint:
+    for constraint in table.constraints if isinstance(table, Table) else ():
         if constraint.name == name:
             if constraint.kind in ("p", "u", "x"):
                 return constraint

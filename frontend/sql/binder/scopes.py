@@ -399,6 +399,7 @@ class ScopeColumn(msgspec.Struct, eq=False):
     """A column in scope: either a table attribute, created on first use, or an expression such as a USING column.
 
     If `privileges` is given, the column belongs to a relation and referencing it requires SELECT on its attribute.
+    `*` leaves out a column that `is_hidden`.
     """
 
     name: str
@@ -408,6 +409,7 @@ class ScopeColumn(msgspec.Struct, eq=False):
     attribute: int = 0
     expression: logical.Expression | None = None
     privileges: RequiredPrivileges | None = None
+    is_hidden: bool = False
 
     def reference(self, position: int = 0) -> logical.Expression:
         """Return the column's value at text position `position`, and require the SELECT privilege on it."""

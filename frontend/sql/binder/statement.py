@@ -57,6 +57,7 @@ class CommonTableEntry:
         columns: None until the query is bound. While the recursive term of a WITH RECURSIVE is being bound, the columns
             of the non-recursive term.
         self_reference: The query level whose FROM clause contains the recursive reference, if there is one.
+        extended: The columns of the recursive reference that the SEARCH and CYCLE clauses add.
         returning: Whether the query returns rows. An INSERT without RETURNING does not.
         order: Increases as entries finish binding, so that an entry is evaluated after those it refers to.
         enclosing: The innermost WITH query whose text contains this one, directly or through a view or policy.
@@ -68,6 +69,7 @@ class CommonTableEntry:
     columns: tuple[logical.Column, ...] | None = None
     state: Literal["unbound", "binding", "bound"] = "unbound"
     self_reference: Query | None = None
+    extended: tuple[logical.Column, ...] = ()
     returning: bool = True
     order: int = 0
     definition: logical.CteDefinition | None = None

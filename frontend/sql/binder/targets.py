@@ -99,11 +99,12 @@ def expand_star(query: Query, node: ast.ColumnReference) -> list[tuple[str, logi
                 return [(field.name, field_at(value, at, field, node.position)) for at, field in enumerate(fields)]
         if found is None:
             raise scopes.missing_relation(query, node.names[-1], node.position)
-        return [(column.name, column.reference(node.position)) for column in found[0].columns]
-    items = [item for item in query.namespace if item.columns_visible and not item.lateral_only]
+        items = [found[0]]
+    else:
+        items = [item for item in query.namespace if item.columns_visible and not item.lateral_only]
     if not items:
         raise SqlError("42601", "SELECT * with no tables specified is not valid", position=node.position)
-    return [(column.name, column.reference(node.position)) for item in items for column in item.columns]
+    return [(each.name, each.reference(node.position)) for item in items for each in item.columns if not each.is_hidden]
 
 
 def expand_row(query: Query, node: ast.FieldSelection) -> list[tuple[str, logical.Expression]]:

@@ -8,12 +8,13 @@ PostgreSQL's "not automatically updatable" error (55000).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 import msgspec
 
 from frontend.errors import SqlError
+from frontend.sql.binder.assignments import Assigned, bind_assignments
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.from_items import find_relation, query_of, rename, table_item
@@ -221,7 +222,25 @@ def require_checkable(binding: StatementBinding, view: View) -> None:
             raise SqlError("0A000", message, hint=error.detail) from None
 
 
-def as_named_table(table: Table, view: View, written: WrittenView) -> Table:
+def bind_view_assignments(
+    query: Query,
+    table: Table,
+    view: View,
+    written: WrittenView,
+    row: NamespaceItem,
+    nodes: Sequence[ast.Assignment],
+    command: str,
+) -> Assigned:
+    """Bind a SET list that names the view's columns, and require the UPDATE privilege on them at every level."""
+    names = [column.name for node in nodes for column in node.columns]
+    for name in names:
+        check_writable(view, written, name, command)
+    check_distinct(table, written, names)
+    written.require_columns(names, lambda privileges: privileges.updated)
+    return bind_assignments(query, _as_named_table(table, view, written), row, nodes, in_view=True)
+
+
+def _as_named_table(table: Table, view: View, written: WrittenView) -> Table:
     """Return a copy of the table with the view's column names and defaults, for resolving SET targets.
 
     A table column appears several times if the view exposes it several times.

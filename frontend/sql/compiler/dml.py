@@ -490,6 +490,7 @@ def _insert_on_conflict(
                         function.line(f"{_queue(pipe)}.append(({conflict_links}, new_key, {old}, {new}))")
                     updating.after_row(old, new, conflict_links)
     with function.block(f"if {written} is not None:"):
+        _check_views(pipe, node.target, scope, written)
         function.line("processed += 1")
         if node.columns:
             # An inserted row is the proposed row object itself; an updated row is a different object.

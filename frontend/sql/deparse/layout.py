@@ -82,7 +82,7 @@ class LayoutDeparser(Deparser):
         columns = f"({', '.join(quote_identifier(name) for name in table.columns)})" if table.columns else ""
         said = {None: "", True: "MATERIALIZED ", False: "NOT MATERIALIZED "}[table.materialized]
         query = self._line("", STEP) + self.row_statement(table.query) + self._line(")", STEP)
-        return f"{quote_identifier(table.name)}{columns} AS {said}({query}"
+        return f"{quote_identifier(table.name)}{columns} AS {said}({query}{self._traversals(table)}"
 
     def _items(self, texts: list[str]) -> str:
         joined = texts[0]

@@ -114,7 +114,19 @@ class Deparser(ExpressionDeparser):
         text = quote_identifier(table.name) + _column_list(table.columns) + " AS "
         if table.materialized is not None:
             text += "MATERIALIZED " if table.materialized else "NOT MATERIALIZED "
-        return f"{text}({self.row_statement(table.query)})"
+        return f"{text}({self.row_statement(table.query)}){self._traversals(table)}"
+
+    def _traversals(self, table: ast.CommonTable) -> str:
+        text = ""
+        for clause in table.traversals:
+            keys = ", ".join(map(quote_identifier, clause.columns))
+            if clause.mark is None:
+                text += f" SEARCH {clause.kind.upper()} FIRST BY {keys} SET "
+            else:
+                values = " TO {} DEFAULT {}".format(*map(self.expression, clause.values)) if clause.values else ""
+                text += f" CYCLE {keys} SET {quote_identifier(clause.mark)}{values} USING "
+            text += quote_identifier(clause.path)
+        return text
 
     def _select(self, query: Select) -> str:
         if query.values is not None:

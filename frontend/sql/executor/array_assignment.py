@@ -7,9 +7,10 @@ PostgreSQL (before the first element, or at a subscript other than 1 in an empty
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.evaluation.large_values import check_value_size
 from frontend.sql.executor.values import OMITTED, flattened
 from frontend.types.arrays import ELEMENTS_MAX, dimensions, unsupported_lower_bound
@@ -53,12 +54,13 @@ def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
                 "array slice subscript must provide both boundaries",
                 detail="When assigning to a slice of an empty array value, slice boundaries must be fully specified.",
             )
-        if len(subscripts) > 1:
-            raise unsupported("assigning a slice of several dimensions to an empty array")
-        low, high = subscripts[0]
-        values = _taken(source, low, high)
-        if values and low != 1:
+        if any(high < low for low, high in subscripts):
+            raise SqlError("2202E", "upper bound cannot be less than lower bound")
+        values = _taken(source, 1, math.prod([high - low + 1 for low, high in subscripts]))
+        if any(low != 1 for low, _ in subscripts):
             raise unsupported_lower_bound()
+        for _, length in subscripts[:0:-1]:
+            values = [values[start : start + length] for start in range(0, len(values), length)]
         return values
     _require_dimensions(array, subscripts)
     if len(subscripts) > 1:

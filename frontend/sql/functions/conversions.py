@@ -7,8 +7,10 @@ from decimal import ROUND_HALF_UP, Decimal
 from functools import partial
 from typing import Any
 
+from frontend.builtin.procs import type_named
 from frontend.builtin.registry import SCALARS, scalar, unchanged
 from frontend.errors import SqlError
+from frontend.evaluation.context import PLAIN_CONTEXT
 from frontend.sql.functions.json.json_scanning import kind_of
 from frontend.sql.functions.numeric.numbers import numeric_to_float4, numeric_to_float8
 from frontend.types.characters import (
@@ -20,6 +22,7 @@ from frontend.types.characters import (
     varchar_typmod,
 )
 from frontend.types.numeric import EXACT, numeric_typmod, parse_numeric
+from frontend.types.registry import type_by_oid
 
 
 @scalar("text(bool)", inline='("true" if {0} else "false")')
@@ -90,12 +93,30 @@ for _type, _type_name in (("int2", "smallint"), ("int4", "integer"), ("int8", "b
     scalar(f"{_type}(jsonb)")(partial(_jsonb_to_number, SCALARS[f"{_type}(numeric)"].call, _type_name))
 
 
+# binary output
+
+
+def _send(oid: int, value: Any) -> bytes:
+    return type_by_oid(oid).send(value, PLAIN_CONTEXT)
+
+
+# The binary form of a text would depend on the client encoding, so the character types are not among these.
+for _type in ("bool", "bytea", "float4", "float8", "int2", "int4", "int8", "oid", "xid8"):
+    scalar(f"{_type}send({_type})")(partial(_send, type_named(_type)))
+for _type in (
+    "bit", "cidr", "date", "inet", "interval", "macaddr", "macaddr8", "numeric", "pg_lsn", "time", "timestamp",
+    "timestamptz", "timetz", "uuid", "varbit",
+):  # fmt: skip
+    scalar(f"{_type}_send({_type})")(partial(_send, type_named(_type)))
+
+
 # pg_lsn
 
 
+@scalar("pg_lsn(numeric)")
 def _position(value: Decimal) -> int:
-    if value.is_infinite():
-        raise SqlError("0A000", "cannot convert infinity to pg_lsn")
+    if not value.is_finite():
+        raise SqlError("0A000", f"cannot convert {'NaN' if value.is_nan() else 'infinity'} to pg_lsn")
     position = int(value.to_integral_value(ROUND_HALF_UP))
     if not 0 <= position < 2**64:
         raise SqlError("22023", "pg_lsn out of range")

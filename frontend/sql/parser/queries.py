@@ -418,11 +418,34 @@ class Parser(ExpressionParser):
         self.expect("(")
         query = self.row_statement()
         self.expect(")")
-        if self.type == "search":
-            raise unsupported("SEARCH clause", position=self.position)
-        if self.type == "cycle":
-            raise unsupported("CYCLE clause", position=self.position)
-        return ast.CommonTable(name, columns, query, materialized, position=position)
+        table = ast.CommonTable(name, columns, query, materialized, position=position)
+        position = self.position
+        if self.accept("search"):
+            kind: Literal["depth", "breadth"] = "depth" if self.one_of("depth", "breadth") == "depth" else "breadth"
+            self.expect("first", "by")
+            keys = self.list_of(self.name)
+            self.expect("set")
+            table.traversals.append(ast.Traversal(kind, keys, self.name(), position=position))
+        position = self.position
+        if self.accept("cycle"):
+            keys = self.list_of(self.name)
+            self.expect("set")
+            mark, values = self.name(), []
+            if self.accept("to"):
+                values.append(self.mark_value())
+                self.expect("default")
+                values.append(self.mark_value())
+            self.expect("using")
+            table.traversals.append(ast.Traversal("cycle", keys, self.name(), mark, values, position=position))
+        return table
+
+    def mark_value(self) -> ast.Expression:
+        """Parse a constant of a CYCLE clause. A stored definition adds a cast, and the plan cache lifts it."""
+        start = self.index
+        value = self.casts(self.primary())
+        if not isinstance(value.operand if isinstance(value, ast.Cast) else value, ast.Constant | ast.Parameter):
+            raise self.error(start)
+        return value
 
     def row_statement(self) -> ast.Statement:
         """Parse a query or DML statement with its optional WITH clause (`PreparableStmt` in gram.y)."""

@@ -149,3 +149,7 @@ SELECT power(1e-20::numeric, 123.456);
 SELECT power(1e-5::numeric, 12.3), power(0.001, 50.5), exp(-500.5::numeric), exp(-5000::numeric), power(1e-20::numeric, 800.5);
 SELECT zone, ('06:55:31 ' || zone)::timetz, timestamptz '1800-01-01 00:00+00' AT TIME ZONE zone FROM unnest('{GMT+0,Etc/GMT+3,Etc/GMT-14,GMT0}'::text[]) zone;
 SELECT '06:55:31 Europe/Berlin'::timetz;
+SELECT boolsend(true), int2send(-2::int2), int4send(1), int8send(-1), oidsend(7), float8send(0.1), byteasend('a'), numeric_send(-12.5), xid8send('9');
+SELECT uuid_send('a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'), date_send('2020-01-01'), time_send('01:02'), timetz_send('01:02+03'), timestamp_send('2020-01-01'), timestamptz_send('2020-01-01 00:00+01'), interval_send('1 month 2 s');
+SELECT bit_send(B'101'), varbit_send(B'1'), inet_send('::1'), cidr_send('10.0.0.0/8'), macaddr_send('08:00:2b:01:02:03'), macaddr8_send('08:00:2b:01:02:03'), pg_lsn_send(pg_lsn(77));
+SELECT float4send(x::float4) FROM unnest('{7038531e-32,82381273e-35,16777217,16777217.000000000001,16777218.999999999999,-16777217.000000000001,1.5,7.0064923216240853547e-46}'::text[]) x;

@@ -128,6 +128,7 @@ from frontend.sql.parser.ast.queries import (
     TableItem,
     TableSample,
     Target,
+    Traversal,
     With,
     collation_of,
 )
@@ -247,7 +248,8 @@ __all__ = [
     "Row", "SecurityLabel", "Select", "SequenceOption", "Set", "SetConstraints", "SetFromCurrent", "SetOwner",
     "SetSchema", "SetToDefault", "SetTransaction", "Show", "SortItem", "SqlValue", "SqlValueName", "Statement",
     "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target", "Transaction",
-    "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum", "VacuumTarget",
+    "TransactionModes", "Traversal", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum",
+    "VacuumTarget",
     "When", "WindowDefinition", "With", "collation_of", "has_star", "is_job_wait", "is_star", "is_transaction_exit",
     "nodes", "query_of_call", "same",
 ]  # fmt: skip

@@ -25,16 +25,33 @@ class GroupingSet(Expression):
     items: list[Expression] = []
 
 
+class Traversal(Node):
+    """A SEARCH or CYCLE clause of a WITH query.
+
+    Attributes:
+        path: The name of the sequence column of SEARCH, or the path column of CYCLE.
+        mark: The name of the mark column of CYCLE.
+        values: The constants after TO and DEFAULT, if they are written.
+    """
+
+    kind: Literal["depth", "breadth", "cycle"]
+    columns: list[str]
+    path: str
+    mark: str | None = None
+    values: list[Expression] = []
+
+
 class CommonTable(Node):
     """A common table expression (CTE): one query of a WITH clause.
 
-    `materialized` is None if unspecified. The parser rejects SEARCH and CYCLE with 0A000.
+    `materialized` is None if unspecified.
     """
 
     name: str
     columns: list[str]
     query: Statement
     materialized: bool | None = None
+    traversals: list[Traversal] = []
 
 
 class With(Node):
