@@ -16,6 +16,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import may_call_routine
 from frontend.builtin.procs import all_operators
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.queries import bind_query
@@ -319,3 +320,6 @@ def named_columns(binding: StatementBinding, relations: Container[int]) -> set[t
         for source, number in binding.provenance.values()
         if isinstance(source, TableSource) and number > 0 and number in source.named and source.table.oid in relations
     }
+
+
+SUSPENDABLE.add(row_function)  # The job that validates a constraint calls it without a session.

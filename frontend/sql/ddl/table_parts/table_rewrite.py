@@ -18,6 +18,7 @@ import msgspec
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.write_targets import bind_own_target, new_row_ids
@@ -562,3 +563,6 @@ def validate_foreign_key(
 def _violates(environment: DdlEnvironment, table: Table, constraint: Constraint, detail: str) -> SqlError:
     message = f'insert or update on table "{table.name}" violates foreign key constraint "{constraint.name}"'
     return names.table_error(environment, table, "23503", message, detail=detail, constraint=constraint.name)
+
+
+SUSPENDABLE.add(entries_maker)  # An index build calls it without a session.
