@@ -64,6 +64,8 @@ PREEMPTIBLE = frozenset(
         # The choice between rows and columns. It only reads the state of the `ColumnStore`, and asks it to change.
         "frontend.columnar.execution", "frontend.columnar.formats", "frontend.columnar.signatures",
         "frontend.columnar.splitting", "frontend.columnar.translation",
+        # The compilation of a vector index's expression, which changes nothing.
+        "frontend.vectors.expressions",
         # sys.journal, sys.conflicts and sys.undo_sql.
         "frontend.stream.changes", "frontend.stream.conflicts", "frontend.stream.decoder",
         "frontend.stream.journal_table", "frontend.stream.relations", "frontend.stream.undo",

@@ -13,34 +13,28 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Coroutine, Generator, Sequence
-from contextlib import suppress
+from collections import defaultdict
+from collections.abc import AsyncIterator, Coroutine, Generator, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.errors import SqlError
-from frontend.evaluation.context import plain_context
 from frontend.offload.child_process import ChildProcess
 from frontend.offload.tasks import until_done
-from frontend.sql.binder.definitions import stored_expression
-from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 from frontend.sql.binder.types import Types
-from frontend.sql.compiler.row_functions import row_test, row_values
 from frontend.sql.executor.vector_search import Candidates, Question
-from frontend.sql.plan.required_privileges import check_functions
-from frontend.sql.plan.walk import conjunction, references
-from frontend.sql.planner.vector_search import indexed_vector
 from frontend.vectors import messages
+from frontend.vectors.expressions import VectorOf, compile_index
 from journal.errors import CorruptData
 from journal.event import RELATION_BYTES
 from journal.remote.shares import WITHHELD
 from storage import waiting
 from storage.catalog.objects import Index, Table
 from storage.encoding import keys
-from storage.encoding.rows import RecordMismatch, heads_decoder
+from storage.encoding.rows import RecordMismatch
 from storage.mvcc.row_counts import tally_of_summary
 from storage.mvcc.scans import LayerScan
 from storage.ranges.remote_store import RemoteStore
@@ -64,10 +58,12 @@ STAGED_BYTES = 2 << 20
 LARGE_KEYS_MAX = 20_000
 """If an event that arrives in parts has more rows of a table, the table is scanned again."""
 RETRY_SECONDS = 600.0
-"""How long an index that did not fit into memory is not loaded again."""
+"""How long an index that did not fit into memory, or whose expression took too long, is not loaded again."""
 RESTART_SECONDS = 60.0
 """How long the process is not started again after it has died."""
 SILENT_SECONDS_MAX = 60.0
+EXPRESSION_SECONDS_MAX = 60.0
+"""How long it may take to compile an index's expression, or to evaluate it for one row."""
 MAINTENANCE_SECONDS = 1.0
 
 _ONE_THREAD = {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
@@ -76,6 +72,10 @@ logger = logging.getLogger(__name__)
 
 _Write = tuple[int, bytes, bytes]
 """(commit timestamp, row key, stored row or b"" for a deletion or `WITHHELD`)"""
+
+
+class _ExpressionTimeout(Exception):
+    """A step of a feeder has exceeded `EXPRESSION_SECONDS_MAX`."""
 
 
 class _Staged(NamedTuple):
@@ -101,7 +101,7 @@ class _Loaded:
         is_stale: Some changes are not in the backlog, so the table must be scanned.
         large_keys: The rows that the parts of an unfinished event have written, or None if they are not all known.
         waiting: The searches that wait for the feeder, by number.
-        vector_of: Returns the indexed value of a stored row, or None. It was compiled for `catalog`.
+        vector_of: The index's expression, compiled for `catalog`.
     """
 
     index: Index
@@ -119,7 +119,7 @@ class _Loaded:
     has_work: asyncio.Event = field(default_factory=asyncio.Event)
     feeder: asyncio.Task[None] | None = None
     catalog: Catalog | None = None
-    vector_of: Callable[[bytes], bytes | str | None] | None = None
+    vector_of: VectorOf | None = None
     size_bytes: int = 0
     pending_count: int = 0
 
@@ -160,6 +160,7 @@ class VectorStore:
         self._loaded: dict[int, _Loaded] = {}  # by the index's OID
         self._by_prefix: dict[bytes, list[_Loaded]] = {}  # by the key prefix of the table's rows
         self._retry_at: dict[int, float] = {}  # by the index's OID, or 0 for all
+        self._step_locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # by the OID of the indexes' owner
         self._numbers = count(1)
         self._process: ChildProcess | None = None
         self._answers: dict[int, asyncio.Future[messages.Found | None]] = {}  # by the search's number
@@ -267,12 +268,35 @@ class VectorStore:
                 return (catalog, table, index) if (table.storage, index.index_id) == (storage, index_id) else None
         return None
 
-    def _follow_catalog(self, loaded: _Loaded) -> bool:
+    @asynccontextmanager
+    async def _step(self, loaded: _Loaded) -> AsyncIterator[None]:
+        """Enclose a step that runs an index's expression. Raise `_ExpressionTimeout` if it takes too long.
+
+        No session pays for this work or can cancel it. All indexes of one owner therefore take one step at a time, and
+        at most one in an event loop iteration, so that together they delay other work no more than one session does.
+        """
+        async with self._step_locks[loaded.index.owner]:
+            await asyncio.sleep(0)
+            try:
+                async with asyncio.timeout(EXPRESSION_SECONDS_MAX):
+                    yield
+            except TimeoutError:
+                raise _ExpressionTimeout from None
+
+    async def _follow_catalog(self, loaded: _Loaded) -> bool:
         """Compile `vector_of` for the newest catalog, whose types new rows may use. Return False if that fails."""
-        found = self._definition(loaded.index.oid, loaded.storage, loaded.index.index_id)
-        if found is not None and found[0] is not loaded.catalog:
-            loaded.catalog, loaded.vector_of = found[0], _compile(*found)
+        definition = partial(self._definition, loaded.index.oid, loaded.storage, loaded.index.index_id)
+        if (found := definition()) is not None and found[0] is not loaded.catalog:
+            async with self._step(loaded):
+                while (found := definition()) is not None and found[0] is not loaded.catalog:
+                    loaded.catalog, loaded.vector_of = found[0], await waiting.call(compile_index, *found)
         return found is not None and loaded.vector_of is not None
+
+    def _suspend(self, loaded: _Loaded, reason: str) -> None:
+        """Keep an index from being loaded again soon."""
+        oid, now = loaded.index.oid, monotonic()
+        logger.warning("%s: searches do not use the index with OID %d for %d seconds", reason, oid, RETRY_SECONDS)
+        self._retry_at = {each: at for each, at in self._retry_at.items() if at > now} | {oid: now + RETRY_SECONDS}
 
     def _drop(self, loaded: _Loaded) -> None:
         if self._loaded.get(loaded.index.oid) is loaded:
@@ -326,7 +350,7 @@ class VectorStore:
             while True:
                 await loaded.has_work.wait()
                 loaded.has_work.clear()
-                if not self._follow_catalog(loaded):
+                if not await self._follow_catalog(loaded):
                     return
                 changed_at = loaded.changed_at
                 if not loaded.is_stale:
@@ -337,6 +361,8 @@ class VectorStore:
                     continue
                 loaded.sent_at, loaded.read_at = changed_at, None
                 self._ask(loaded)
+        except _ExpressionTimeout:
+            self._suspend(loaded, "the expression of a vector index takes too long")
         except TimeoutError:
             self._lose("does not take changes")
         except (CorruptData, RecordMismatch, waiting.ReadFailed) as error:  # An exact search reports it too.
@@ -366,18 +392,16 @@ class VectorStore:
                 await self._send_scan(loaded, *item)
             else:
                 await self._send_writes(loaded, item)
-            if item is not backlog[-1]:
-                await asyncio.sleep(0)
 
     async def _send_writes(self, loaded: _Loaded, writes: list[_Write]) -> None:
         while writes:
-            versions = await waiting.call(self._first_versions, loaded, writes)  # A costly expression waits too.
+            async with self._step(loaded):
+                versions = await waiting.call(self._first_versions, loaded, writes)
             self._send(messages.Change(loaded.serial, versions))
             assert self._process is not None
             async with asyncio.timeout(SILENT_SECONDS_MAX):
                 await self._process.channel.drain()
-            if writes := writes[len(versions) :]:
-                await asyncio.sleep(0)
+            writes = writes[len(versions) :]
 
     def _first_versions(self, loaded: _Loaded, writes: list[_Write]) -> list[messages.Version]:
         """Compute the vectors of at least one of the leading writes, and of as many as a short step allows."""
@@ -437,7 +461,7 @@ class VectorStore:
             self._received(self._process.channel.read()[0])
 
     def _received(self, reply: messages.Reply | None) -> None:
-        self._heard_at = now = monotonic()
+        self._heard_at = monotonic()
         if reply is None:
             self._lose("has ended")
         elif isinstance(reply, messages.Found):
@@ -450,13 +474,7 @@ class VectorStore:
         else:
             self._drop(loaded)
             if reply.lacks_memory:
-                logger.warning(
-                    "vector_index_bytes_max is too small: searches do not use the index with OID %d for %d seconds",
-                    loaded.index.oid,
-                    RETRY_SECONDS,
-                )
-                self._retry_at = {oid: at for oid, at in self._retry_at.items() if at > now}
-                self._retry_at[loaded.index.oid] = now + RETRY_SECONDS
+                self._suspend(loaded, "vector_index_bytes_max is too small")
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -484,6 +502,7 @@ class VectorStore:
         for number in [*self._answers]:
             self._answer(number, None)
         self._unanswered_count = 0
+        self._step_locks.clear()
         self._feed.observers = tuple(each for each in self._feed.observers if each != self._applied)
         for task in self._tasks:
             task.cancel()
@@ -495,29 +514,3 @@ class VectorStore:
         self.stop()
         if self._tasks:
             await asyncio.wait(self._tasks)
-
-
-def _compile(catalog: Catalog, table: Table, index: Index) -> Callable[[bytes], bytes | str | None] | None:
-    """Build `_Loaded.vector_of`, or return None if the index needs a session, or a function that its owner lacks."""
-    if (bound := indexed_vector(table, index, catalog)) is None:
-        return None
-    context, predicate = plain_context(catalog, table.owner), conjunction(bound.predicate)
-    try:
-        for text in filter(None, (index.key[0].expression, index.predicate)):
-            node = stored_expression(catalog, text)
-            called = bind_expression(node, catalog, STORED_PATH, context, "index expression", table=table)
-            check_functions(context, called.functions)
-    except SqlError:  # The rows that a search finds would reveal the function's results.
-        return None
-    decode = heads_decoder(table.columns, references((bound.key, bound.predicate)))
-    values_of = row_values(table, [bound.key], context)
-    is_covered = None if predicate is None else row_test(table, [predicate], context)
-
-    def vector_of(stored: bytes) -> bytes | str | None:
-        (row,) = decode([stored])
-        try:
-            return values_of(row)[0] if is_covered is None or is_covered(row) else None
-        except SqlError:  # The row has no vector. A search that compares all rows reports the error.
-            return None
-
-    return vector_of

@@ -1,0 +1,66 @@
+"""The node evaluates the expressions of vector indexes outside any session. That must not hold up other sessions.
+
+Method: the node's CPU time is compared with its own in another situation, so the speed of the machine does not matter.
+"""
+
+from __future__ import annotations
+
+import pytest
+from psycopg import errors
+
+from tests.frontend.offload.test_background_binding import longest_slice_seconds
+from tests.server import Server
+from tests.soak import needs_full_node
+from tests.vectors.test_searches import Database, Q, metric, wait_until
+
+pytestmark = [pytest.mark.long, needs_full_node("it reads current metrics and the CPU time of one process")]
+
+ENDLESS = r"repeat(note, 9) || '{}' !~ '^((.|[0-9])*)*\1\1!$'"
+
+
+def start_endless_index(db: Database, number: int) -> None:
+    """Create an index whose predicate never ends, and cancel the search that has made the node load it."""
+    condition = ENDLESS.format(number)
+    db.run(f"CREATE INDEX ON item USING hnsw (v vector_l2_ops) WHERE {condition}; SET statement_timeout = 300")
+    with pytest.raises(errors.QueryCanceled):
+        db.run(f"SELECT id FROM item WHERE {condition} ORDER BY v <-> {Q} LIMIT 1")
+    db.run("RESET statement_timeout")
+
+
+def test_the_indexes_of_a_role_take_the_share_of_one_session() -> None:
+    def busy_seconds() -> float:
+        before = server.busy_seconds
+        db.run("DO $$ BEGIN FOR i IN 1..2000 LOOP PERFORM note FROM item WHERE id = i; END LOOP; END $$")
+        return server.busy_seconds - before
+
+    with Server() as server:
+        db = Database(server)
+        db.run("ANALYZE item")
+        start_endless_index(db, 0)
+        with_one = busy_seconds()
+        for number in range(1, 20):
+            start_endless_index(db, number)
+        assert busy_seconds() < 4 * with_one
+
+
+def test_an_endless_expression_is_given_up() -> None:
+    server = Server()
+    server.module = "tests.vectors.short_expression_limit"
+    with server:
+        db = Database(server)
+        db.run("ANALYZE item")
+        start_endless_index(db, 0)
+        wait_until(lambda: "takes too long" in server.log.read_text())
+        start_endless_index(db, 0)
+        assert metric(server, "refusals") == 1
+
+
+def test_a_large_expression_is_compiled_in_time_slices() -> None:
+    condition = f"b IS NOT NULL OR id IN {tuple(range(20_000))}"
+    with Server() as server:
+        db = Database(server)
+        before = server.busy_seconds
+        db.run(f"ANALYZE item; CREATE INDEX ON item USING hnsw (v vector_l2_ops) WHERE {condition}")
+        creation_seconds = server.busy_seconds - before
+        db.nearest("b IS NOT NULL")
+        assert longest_slice_seconds(server) < creation_seconds / 5
