@@ -99,7 +99,6 @@ class _Loaded:
         sent_at: The value of `changed_at` up to which the process has all changes.
         read_at: The snapshot that the feeder is reading, if any.
         is_stale: Some changes are not in the backlog, so the table must be scanned.
-        large_keys: The rows that the parts of an unfinished event have written, or None if they are not all known.
         waiting: The searches that wait for the feeder, by number.
         vector_of: The index's expression, compiled for `catalog`.
     """
@@ -114,7 +113,6 @@ class _Loaded:
     is_stale: bool = True
     backlog: list[list[_Write] | _Staged] = field(default_factory=list)
     backlog_bytes: int = 0
-    large_keys: set[bytes] | None = field(default_factory=set)
     waiting: dict[int, Question] = field(default_factory=dict)
     has_work: asyncio.Event = field(default_factory=asyncio.Event)
     feeder: asyncio.Task[None] | None = None
@@ -123,22 +121,31 @@ class _Loaded:
     size_bytes: int = 0
     pending_count: int = 0
 
-    def add(self, change: _Write | _Staged, size_bytes: int) -> None:
-        """Append a change to the backlog, and wake the feeder when a batch is complete."""
-        self.changed_at, last = change[0], self.backlog[-1] if self.backlog else None
+    def add(self, change: list[_Write] | _Staged, size_bytes: int) -> None:
+        """Append at most `FETCH_ROWS` writes of one event, or its staged rows. Wake the feeder for a full batch."""
+        self.changed_at, last = _first_ts(change), self.backlog[-1] if self.backlog else None
         self.backlog_bytes += size_bytes
         if self.is_stale or self.backlog_bytes > BACKLOG_BYTES_MAX:
-            self.mark_stale(change[0])
-        elif isinstance(change, _Staged) or not isinstance(last, list) or len(last) == FETCH_ROWS:
-            self.backlog.append(change if isinstance(change, _Staged) else [change])
+            self.mark_stale(self.changed_at)
+        elif isinstance(change, _Staged) or not isinstance(last, list) or len(last) + len(change) > FETCH_ROWS:
+            self.backlog.append(change if isinstance(change, _Staged) else [*change])
             if last is not None:
                 self.has_work.set()
         else:
-            last.append(change)
+            last += change
 
     def mark_stale(self, commit_ts: int) -> None:
         """Note that the table has changed in unknown ways."""
         self.is_stale, self.changed_at, self.backlog, self.backlog_bytes = True, commit_ts, [], 0
+
+
+def _add_writes(indexes: list[_Loaded], writes: list[_Write]) -> None:
+    """Add the writes of one event to a table's indexes. This cannot be preempted, so no index handles single rows."""
+    for start in range(0, len(writes), FETCH_ROWS):
+        batch = writes[start : start + FETCH_ROWS]
+        size_bytes = sum([WRITE_BYTES + len(key) + len(value) for _, key, value in batch])
+        for loaded in indexes:
+            loaded.add(batch, size_bytes)
 
 
 class VectorStore:
@@ -159,6 +166,8 @@ class VectorStore:
         self._bytes_max = bytes_max
         self._loaded: dict[int, _Loaded] = {}  # by the index's OID
         self._by_prefix: dict[bytes, list[_Loaded]] = {}  # by the key prefix of the table's rows
+        # by the same prefix: the rows that the parts of an unfinished event have written, or None if not all are known
+        self._large_keys: dict[bytes, set[bytes] | None] = {}
         self._retry_at: dict[int, float] = {}  # by the index's OID, or 0 for all
         self._step_locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # by the OID of the indexes' owner
         self._numbers = count(1)
@@ -322,27 +331,32 @@ class VectorStore:
             if event.more or event.part:
                 self._take_part(event)
                 continue
+            written: dict[bytes, list[_Write]] = {}
             for key, value, _ in event.writes:
-                for loaded in by_prefix.get(key[: keys.PREFIX_LENGTH], ()):
-                    loaded.add((event.commit_ts, key, value), WRITE_BYTES + len(key) + len(value))
+                if (low := key[: keys.PREFIX_LENGTH]) in by_prefix:
+                    written.setdefault(low, []).append((event.commit_ts, key, value))
+            for low, writes in written.items():
+                _add_writes(by_prefix[low], writes)
 
     def _take_part(self, event: Event) -> None:
         """Collect the row keys of a large event until its last part. A gateway gets no values, and perhaps no keys."""
         counted = tally_of_summary([write for write in event.writes if len(write[0]) == RELATION_BYTES])
         for low, indexes in self._by_prefix.items():
-            written = [key for key, _, _ in event.writes if key.startswith(low)]
-            for loaded in indexes:
-                if loaded.large_keys is not None:
-                    loaded.large_keys.update(written)
-                    is_counted = any(key[:RELATION_BYTES] == low[:RELATION_BYTES] for key in counted)
-                    if is_counted or len(loaded.large_keys) > LARGE_KEYS_MAX:
-                        loaded.large_keys = None
-                if not event.more:
-                    if loaded.large_keys is None:
-                        loaded.mark_stale(event.commit_ts)
-                    for key in loaded.large_keys or ():
-                        loaded.add((event.commit_ts, key, WITHHELD), WRITE_BYTES + len(key))
-                    loaded.large_keys = set()
+            known = self._large_keys.setdefault(low, set())
+            if known is not None:
+                known.update([key for key, _, _ in event.writes if key.startswith(low)])
+                is_counted = any(key[:RELATION_BYTES] == low[:RELATION_BYTES] for key in counted)
+                if is_counted or len(known) > LARGE_KEYS_MAX:
+                    known = self._large_keys[low] = None
+            if event.more:
+                continue
+            if known is None:
+                for loaded in indexes:
+                    loaded.mark_stale(event.commit_ts)
+            else:
+                _add_writes(indexes, [(event.commit_ts, key, WITHHELD) for key in known])
+        if not event.more:
+            self._large_keys.clear()
 
     async def _feed_index(self, loaded: _Loaded) -> None:
         """Send an index's changes whenever there is work. Only a search is worth a scan of the table."""
@@ -503,6 +517,7 @@ class VectorStore:
             self._answer(number, None)
         self._unanswered_count = 0
         self._step_locks.clear()
+        self._large_keys.clear()
         self._feed.observers = tuple(each for each in self._feed.observers if each != self._applied)
         for task in self._tasks:
             task.cancel()

@@ -1,4 +1,4 @@
-"""The node evaluates the expressions of vector indexes outside any session. That must not hold up other sessions.
+"""The node maintains vector indexes outside any session. That work must not hold up the sessions.
 
 Method: the node's CPU time is compared with its own in another situation, so the speed of the machine does not matter.
 """
