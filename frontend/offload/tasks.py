@@ -160,7 +160,7 @@ class TaskRunner:
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
         "_stack", "_suspended", "_task", "_woken", "deadline", "meter", "node_waits", "_thrown",
-        "grown_bytes", "is_attempting", "uninterruptible",
+        "_instead", "grown_bytes", "is_attempting", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
@@ -171,6 +171,7 @@ class TaskRunner:
         self._paused_mid_slice = False
         self._suspended = False
         self._parked: Signal | None = None  # The signal whose wait `wake` ends
+        self._instead: Callable[[], None] | None = None  # See `start_waiting`
         self._reading: Pending | None = None
         self._woken = False
         self._scheduled: Any = None
@@ -220,6 +221,25 @@ class TaskRunner:
         self._suspended = True
         self.start(task)
 
+    def start_waiting(self, task: Task, instead: Callable[[], None]) -> None:
+        """Let `task`, which must begin by yielding seconds to wait, do so without a time slice or a stack.
+
+        If `end_wait` is the first event, the task is closed, and the message handler `instead` takes its place. After
+        any other event, such as a timer or a cancel request, the task continues as usual.
+        """
+        seconds = next(task)
+        self._task, self._instead = task, instead
+        self._cancelled, self.grown_bytes = None, 0
+        self._park(seconds)
+
+    def end_wait(self) -> None:
+        """Call `wake`, or the handler that `start_waiting` was given. Call this only from the event loop."""
+        if (instead := self._instead) is None:
+            self.wake()
+        else:
+            self.abandon()
+            self._connection.resume_with(instead)
+
     def resume_after_copy_data(self) -> None:
         """Resume a task that yielded COPY_WAIT, after COPY data has arrived."""
         self._advance(None)
@@ -267,7 +287,7 @@ class TaskRunner:
         """Stop the task permanently, because the connection was lost or an error was reported."""
         task, self._task = self._task, None
         self._unschedule()
-        self._parked = None
+        self._parked = self._instead = None
         self._woken = self._suspended = self.uninterruptible = False
         if self._paused_mid_slice:
             self._advance(GeneratorExit())
@@ -408,6 +428,7 @@ class TaskRunner:
 
     def _advance(self, error: BaseException | None) -> None:
         """Resume the task until it next suspends. Raise the task's error if it fails without ever having suspended."""
+        self._instead = None
         outer, _running.meter = _running.meter, self.meter
         if outer is not None:  # This task was woken from another's slice.
             outer.stop()

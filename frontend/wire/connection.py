@@ -245,6 +245,21 @@ class PostgresConnection(asyncio.Protocol):
             self._complete_if_done()
             self._continue()
 
+    def resume_with(self, handler: Callable[[], None]) -> None:
+        """Continue the message that `suspend` left in progress with `handler`, which ends like any session method."""
+        if self._blocked & CLOSED:
+            return
+        self._blocked &= ~SUSPENDED
+        self._dispatching = True
+        try:
+            handler()
+        except (Exception, Interrupted) as error:
+            self._fail(error)
+        finally:
+            self._dispatching = False
+        self._complete_if_done()
+        self._continue()
+
     def answer(self, reply: bytes) -> None:
         """Send `reply`, finish the message that `suspend` left in progress, and handle buffered input.
 

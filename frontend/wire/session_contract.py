@@ -134,6 +134,12 @@ class Connection(Protocol):
         The call is ignored if the connection is closed.
         """
 
+    def resume_with(self, handler: Callable[[], None]) -> None:
+        """Continue the message that `suspend` left in progress with `handler`, which may return, raise or suspend.
+
+        Call this only from the event loop. The call is ignored if the connection is closed.
+        """
+
     def answer(self, reply: bytes) -> None:
         """Send `reply` and complete the message that `suspend` left in progress. Hot path: completes every COMMIT."""
 

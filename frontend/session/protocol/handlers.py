@@ -274,17 +274,20 @@ class Session(Client):
         run = self._as_task(repeat) if isinstance(repeat, tuple) else repeat
         self._send_whole((yield from self.runner.until_committed(run, is_retry=True)))
 
-    def _continue_as_task(self, statement: InlineStatement, end: BaseException, *, commits: bool) -> None:
+    def _continue_as_task(
+        self, statement: InlineStatement, end: BaseException, *, commits: bool, has_waited: bool = False
+    ) -> None:
         """Start a task for an inline statement that must wait or has been offloaded. Re-raise any other `end`.
 
         Args:
-            end: The exception that ended the statement's first attempt.
+            end: The exception that ended the statement's latest attempt.
             commits: Outside a transaction block, commit after the statement. If false, Sync commits.
+            has_waited: The clock of statement_timeout is already running.
         """
         if self.replies.worker_side is not None:
             self.replies.worker_side.finish(end)
         self.meter.stop()
-        if offloaded_to(end) is not None:
+        if (worker := offloaded_to(end)) is not None:
             self.state_changed_us = postgres_now()
         elif not isinstance(end, (LockConflict, MustWait, WouldBlock)):
             raise end
@@ -292,7 +295,13 @@ class Session(Client):
             self.block.statement.undo()
         if self.block.transaction is not None and not statement[0].has_side_effects:
             self.block.statement.begin()  # An inline read has set no mark, so a retry would undo the statement before.
-        self.limits.begin_statement()
+        if not has_waited:
+            self.limits.begin_statement()
+        if type(end) is LockConflict and worker is None and self._may_retry_inline():
+            self.block.statement.undo()
+            waiting = self._run_after_wait(statement, end, commits)
+            self.tasks.start_waiting(waiting, partial(self._retry_inline, statement, commits))
+            return
         missed = end.pending if isinstance(end, WouldBlock) else None
         if missed is not None and self.block.transaction is None and not self.settings.touched:
             self.tasks.start(self._read_after_miss(statement, missed, commits))
@@ -300,6 +309,47 @@ class Session(Client):
         has_only_read = isinstance(end, MustRetry) and self.block.transaction is None
         run = self._as_task(statement, None if has_only_read or isinstance(end, (MustWait, WouldBlock)) else end)
         self.tasks.start(self._run_and_reply(run, commits, missed))
+
+    def _may_retry_inline(self) -> bool:
+        """Check whether an attempt can be repeated as it is, once the transaction has the one lock that it lacked."""
+        transaction = self.block.transaction
+        return not (
+            transaction is None
+            or transaction.has_remote_locks
+            or transaction.results_sent
+            or self.block.participants.are_enlisted  # `Runner.execute` tells them which attempt was the last.
+        )
+
+    def _run_after_wait(
+        self, statement: InlineStatement, conflict: LockConflict, commits: bool
+    ) -> Generator[Signal, None, None]:
+        """Wait for a lock, and then run the statement. `_retry_inline` usually takes over after the wait."""
+        yield from self.runner.retry.wait_in_statement(conflict)
+        yield 0.0  # If the lock was free, the task has no stack yet.
+        yield from self._run_and_reply(self._as_task(statement), commits, None)
+
+    def _retry_inline(self, statement: InlineStatement, commits: bool) -> None:
+        """Run an inline statement again without a task, now that it has been granted a lock. Hot path."""
+        planned, formats, described, before, _ = statement
+        runner = self.runner
+        self.meter.start()
+        try:
+            if self.block.must_plan_again:
+                raise MustWait
+            rows = runner.run_inline(planned, runner.state.parameters)
+            reply = self._answer(planned, rows, formats, described=described, before=before)
+        except BaseException as end:
+            self._continue_as_task(statement, end, commits=commits, has_waited=True)
+            return
+        runner.retry.release_unneeded()
+        self.meter.stop()
+        if self.block.state.in_block:
+            self._send_whole(reply)
+            self.limits.idle()
+        elif not commits:
+            self.replies.held_reply = reply
+        elif reply := self._end_statement(reply, statement):
+            self._send_whole(reply)
 
     def _read_after_miss(
         self, statement: InlineStatement, missed: Pending, commits: bool
@@ -946,6 +996,8 @@ class Session(Client):
 
 
 INLINE_EXECUTORS.add(Session._answer)
-INLINE_ENTRY_POINTS.add(Session.run_extended_batch, Session._query_inline, Session._execute_inline)
+INLINE_ENTRY_POINTS.add(
+    Session.run_extended_batch, Session._query_inline, Session._execute_inline, Session._retry_inline
+)
 SUSPENDABLE.add(Session._in_slices)
 WITH_FALLBACK.add(Session._parse_short)

@@ -1,6 +1,6 @@
 """Timeouts and logging for a session's waits on row locks, relation locks and advisory locks.
 
-    begin("relation") ──▶ pause() ──▶ sleep ──▶ pause() … ──▶ end()
+    begin("relation") ──▶ sleep ──▶ pause() ──▶ sleep … ──▶ end()
 
 `pause` enforces lock_timeout and logs long waits. For monitoring, pg_stat_activity shows the kind of wait, pg_locks
 shows its start time, and the metrics count current and total waits.
@@ -47,8 +47,8 @@ class LockWait:
         self._version = -1  # of the settings that the two durations were read from
         self._lock = ""  # description of the lock, once the wait has been logged
 
-    def begin(self, kind: Literal["transactionid", "relation", "advisory"]) -> None:
-        """Start a wait, and set the deadlines for lock_timeout and log_lock_waits."""
+    def begin(self, kind: Literal["transactionid", "relation", "advisory"]) -> float:
+        """Start a wait, set the deadlines for lock_timeout and log_lock_waits, and return the seconds to the first."""
         settings = self._settings
         if settings.version != self._version:
             self._timeout_seconds = settings.amount("lock_timeout") / 1000 or _NEVER
@@ -60,6 +60,7 @@ class LockWait:
         self._began = now = time.monotonic()
         self._deadline = now + self._timeout_seconds
         self._log_at = now + self._log_seconds
+        return min(self._timeout_seconds, self._log_seconds)
 
     def pause(self) -> float:
         """Return the maximum number of seconds to sleep before checking the lock again, which may be infinite.

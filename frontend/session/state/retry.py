@@ -178,19 +178,22 @@ class StatementRetry:
         """Wait for the lock that `conflict` names, and then for the further ones that it lists, in order."""
         assert transaction.lock_manager is not None
         while True:
-            self._waited_for.append(conflict.key)
-            yield from self.wait(conflict)
+            yield from self.wait_in_statement(conflict)
             for place, (key, strength) in enumerate(conflict.then):
                 if not place % LOCKS_PER_YIELD:
                     yield TICK
                 if not transaction.lock_manager.take(key, transaction, strength):
-                    self._waited_for.append(key)
-                    yield from self.wait(LockConflict(key, strength))
+                    yield from self.wait_in_statement(LockConflict(key, strength))
             try:
                 confirm_locks(transaction)
                 return
             except LockConflict as following:
                 conflict = following
+
+    def wait_in_statement(self, conflict: LockConflict) -> Generator[Signal, None, None]:
+        """Call `wait` for a statement that has been undone, and will call `release_unneeded` when it has finished."""
+        self._waited_for.append(conflict.key)
+        return self.wait(conflict)
 
     def wait(self, conflict: LockConflict) -> Generator[Signal, None, None]:
         """Queue for a lock and wait until it is granted to the transaction.
@@ -206,15 +209,17 @@ class StatementRetry:
             return
         # Defer the wake-up: the lock holder is still ending its transaction, and direct calls would recurse through the
         # wait queue.
-        wake = partial(self._connection.loop.call_soon, self._tasks.wake)
+        wake = partial(self._connection.loop.call_soon, self._tasks.end_wait)
         database = self._block.newest.catalog.database_oid
         try:
             waiter = row_locks.wait(conflict, transaction, wake)
         except SqlError:
             self._locks.deadlocks[database] += 1
             raise
-        lock_wait.begin("relation" if isinstance(conflict.key, int) else "transactionid")
+        seconds = lock_wait.begin("relation" if isinstance(conflict.key, int) else "transactionid")
         try:
+            if not (waiter.is_granted or waiter.is_deadlocked):
+                yield seconds
             while not waiter.is_granted:
                 if waiter.is_deadlocked:
                     self._locks.deadlocks[database] += 1

@@ -6,7 +6,8 @@
         execute(…)          the statements inside a compound statement such as DO, to any depth
 
 A message handler may make the first attempt itself, without a task (`run_inline`, `run_short`). If that attempt raises,
-`execute(attempt, after=error)` takes over from there. docs/internals/statement-execution.md describes the whole path.
+`execute(attempt, after=error)` takes over from there, unless the handler can simply wait for a lock and try again.
+docs/internals/statement-execution.md describes the whole path.
 
 A statement keeps its row locks across attempts, so that each attempt gets further. Each attempt draws new sequence
 values, but notices are not repeated (`frontend.session.state.notices`), and changes to session state are undone
@@ -89,6 +90,7 @@ class Runner:
 
     Attributes:
         session: The session that owns the statements, needed to offload them to a forked worker.
+        retry: Undoes attempts and waits for locks.
         state: The execution state that is reused by all statements that run in a single call.
     """
 
@@ -96,7 +98,7 @@ class Runner:
     _block: TransactionBlock
     _context: SessionContext
     _limits: Limits
-    _retry: StatementRetry
+    retry: StatementRetry
     _throttle: Throttle
     state: ExecutionState = field(init=False)
 
@@ -128,7 +130,7 @@ class Runner:
             SqlError: Any error of the attempt; 40P01 on deadlock; 55P03 after lock_timeout; 40001 on a conflict with
                 another region that a retry cannot resolve.
         """
-        block, retry, notices = self._block, self._retry, self._context.notices
+        block, retry, notices = self._block, self.retry, self._context.notices
         if block.statement.is_nested:
             return (yield from attempt())
         meter = block.meter
@@ -179,7 +181,7 @@ class Runner:
 
     def wait_for(self, conflict: LockConflict) -> Generator[Signal, None, None]:
         """Wait for a lock without undoing the statement. Raise 40P01 on deadlock, and 55P03 after lock_timeout."""
-        return self._retry.wait(conflict)
+        return self.retry.wait(conflict)
 
     def _start(self, attempt: Attempt, where: Placement) -> Work:
         if where == "node":
@@ -245,7 +247,7 @@ class Runner:
             try:
                 yield from self._check_deferred()
             except LockConflict as conflict:
-                yield from self._retry.wait(conflict)
+                yield from self.retry.wait(conflict)
         decided: list[SqlError | None] = []
 
         def proposing() -> None:

@@ -35,6 +35,9 @@ class FakeConnection:
     def resume(self, error: SqlError | None = None) -> None:
         self.told.append(error if error is not None else "resume")
 
+    def resume_with(self, handler: Callable[[], None]) -> None:
+        handler()
+
 
 class Bench:
     def __init__(self) -> None:
@@ -97,6 +100,32 @@ def test_an_error_of_the_first_slice_is_raised(bench: Bench) -> None:
         bench.runner.start(fail())
     assert not bench.runner.running
     assert bench.connection.told == []
+
+
+@pytest.mark.parametrize(
+    ("event", "expected"),
+    [
+        ("end_wait", ["left", "instead"]),
+        ("wake", ["left", "continued"]),
+        ("interrupt", ["left"]),
+        ("abandon", ["left"]),
+    ],
+)
+def test_a_waiting_task_is_replaced_only_if_its_wait_ends_first(bench: Bench, event: str, expected: list[str]) -> None:
+    done: list[str] = []
+
+    def task() -> Steps:
+        try:
+            yield 3600.0
+        finally:
+            done.append("left")
+        done.append("continued")
+
+    bench.runner.start_waiting(task(), lambda: done.append("instead"))
+    assert (bench.connection.told, bench.runner.running) == (["suspend"], True)
+    getattr(bench.runner, event)(*[cancelled()] if event == "interrupt" else [])
+    bench.runner.end_wait()
+    assert (done, bench.runner.running) == (expected, False)
 
 
 def test_long_work_continues_in_time_slices(bench: Bench) -> None:

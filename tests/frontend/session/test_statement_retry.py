@@ -216,6 +216,27 @@ for _name, _text in {"PREPARE": "prepare p as select * from made", "LOCK": "lock
 CASES["Parse sees a new table"] = (_CREATES, 3, (_WAITS_FOR_CREATOR, run("table made"), SYNC, query("commit")))
 
 
+_BY_KEY = "update t set c = 10 / c where a = {} returning a, c"
+_HOLDERS = {
+    "updates the row": "update t set c = 2 where a = 2",
+    "makes it fail": "update t set c = 0 where a = 2",
+    "deletes the row": "delete from t where a = 2",
+    "changes the table too": "update t set c = 2 where a = 2; alter table e add d int",
+}
+_PREPARED = parse(_BY_KEY.format("$1"), "p") + SYNC + query(_BY_KEY.format(9))  # Both plans are now cached.
+_BOUND = bind("2", name="p") + describe() + execute()
+_FORMS = {
+    "a simple query": query(_BY_KEY.format(2)),
+    "a whole batch": _BOUND + SYNC,
+    "a pipeline": _BOUND + run("select 1") + SYNC,
+}
+_FIRST = query("begin; insert into e values (1)")
+for (_name, _held), (_form, _sent) in itertools.product(_HOLDERS.items(), _FORMS.items()):
+    CASES[f"inline in {_form}, and the holder {_name}"] = (_held, 3, (_PREPARED, _sent))
+    if "alter" not in _held:
+        CASES[f"inline in {_form} after a write, and the holder {_name}"] = (_held, 4, (_PREPARED, _FIRST, _sent))
+
+
 def _answers(dsn: str, address: tuple[str, int] | str, held: str, ready_count: int, parts: tuple[bytes, ...]) -> object:
     with psycopg.connect(dsn, autocommit=True) as observer, psycopg.connect(dsn) as holder:
         observer.execute(FIXTURE, prepare=False)
@@ -264,6 +285,26 @@ def test_cached_simple_query_returns_a_column_added_while_it_waited(sessions: tu
         while other.execute("select count(*) from pg_locks where not granted").fetchone() == (0,):
             time.sleep(0.001)
     assert _rows(client.read_until_ready()) == _rows(client.query("select a, b, c, d from t where a = 2"))
+
+
+def test_an_inline_statement_waits_for_two_locks_and_keeps_its_start_time(
+    boreal: Server, sessions: tuple[RawClient, Connection]
+) -> None:
+    client, other = sessions
+    insert = "insert into t values (8, statement_timestamp()::text), (9, '') returning b"
+    with boreal.connect() as second:
+        for holder, key in (other, 8), (second, 9):
+            holder.execute(f"begin; insert into {SCHEMA}.t values ({key}, '')")
+        client.send(run(insert), SYNC)
+        times = []
+        for holder in other, second:
+            blocked = "select from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
+            while not holder.execute(blocked).rowcount:
+                time.sleep(0.001)
+            times += holder.execute("select clock_timestamp()").fetchall()
+            holder.execute("rollback")
+    assert len(_rows(client.read_until_ready())) == 2
+    assert other.execute("select b::timestamptz < %s from t where a = 8", times[0]).fetchall() == [(True,)]
 
 
 @pytest.mark.parametrize("first", ["select", "begin"])
