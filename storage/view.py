@@ -55,7 +55,7 @@ from storage.mvcc.catalog_history import CATALOG_PREFIX, CatalogHistory
 from storage.mvcc.derived_indexes import Derivation, are_steps
 from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, with_queue
 from storage.mvcc.logical_sizes import VersionBytes
-from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts
+from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts, runs_of
 from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
 from storage.mvcc.store import VersionedStore
 from storage.mvcc.table_sizes import TableSizes
@@ -68,11 +68,12 @@ PARTIAL_FORMAT = "boreal partial view 1"
 TEMPORARY_FORMAT = "boreal temporary view"  # it lacks history, so it must never be opened as a durable one
 FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
 FLUSH_ARCHIVED = 100_000  # until the memtable is flushed, every read steps over its deleted keys
-_WAITING_WRITES = 64
+_WAITING_WRITES = 256  # about a millisecond of work; each batch also writes two records for each table
 _WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without delay
 _KEYS_PER_RECORD = 500  # keys per garbage queue record; one step processes them all, unless the rows are large
 
 _U64 = struct.Struct(">Q")
+_QUEUE_KEY = struct.Struct(f">{len(QUEUE_PREFIX)}sQQ")  # the prefix, a commit timestamp and a number
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 WRITE_BUFFER_BYTES = 16 << 20
@@ -246,16 +247,16 @@ class StorageView:
                     superseded.append(key)
             number = event.part << 16
             while superseded:
-                record = QUEUE_PREFIX + _U64.pack(event.commit_ts) + _U64.pack(number)
-                put(record, _encode(superseded[:_KEYS_PER_RECORD]))
-                superseded = superseded[_KEYS_PER_RECORD:]
+                put(_QUEUE_KEY.pack(QUEUE_PREFIX, event.commit_ts, number), _encode(superseded[:_KEYS_PER_RECORD]))
+                del superseded[:_KEYS_PER_RECORD]
                 number += 1
         for key, value in self._waiting_records:
             put(key, value)
-        self._row_counts.note(self._waiting)
+        runs = runs_of(self._waiting)
+        self._row_counts.note(runs)
         for key, value in self._row_counts.take_records():
             put(key, value)
-        self._sizes.note(self._waiting)
+        self._sizes.note(runs)
         self._sizes.save(batch, META_KEY, _encode(self.frontier))
         self._waiting, self._waiting_writes, self._waiting_records = [], 0, []
         write_batch(self.files.database, batch)

@@ -138,6 +138,11 @@ class ReadCache:
                 self._places[place] = table_cache
         return table_cache
 
+    def row_pages(self, key: bytes) -> Pages | None:
+        """Return the row pages of the table that `key` belongs to. Unlike `of`, this adds no work to later writes."""
+        table_cache = self._places.get(key[: keys.PREFIX_LENGTH])
+        return None if table_cache is None else table_cache.pages
+
     def find_range(self, low: bytes, *, reverse: bool) -> CachedRange | None:
         """Return the cached entry for the range of all keys that start with `low`, or None."""
         table_cache = self._places.get(low[: keys.PREFIX_LENGTH])
@@ -294,14 +299,13 @@ class ReadCache:
                 continue
             for key, value, _ in writes:
                 place = key[:length]
-                table_cache = places.get(place)
-                if table_cache is not None:
+                if place in places:
+                    table_cache = places[place]
                     table_cache.forget(key)
                     if table_cache.pages is not None:
                         self._write_to_page(table_cache.pages, key, value, event)
-                pages = tables.get(place)
-                if pages is not None:
-                    self.column_bytes -= pages.forget(key)
+                if place in tables:
+                    self.column_bytes -= tables[place].forget(key)
 
 
 class CachedStore(Protocol):

@@ -75,7 +75,7 @@ class RangeScan:
     def _known(self, limit: int) -> list[tuple[bytes, bytes]]:
         """Return up to `limit` pairs from consecutive pages, and advance the scan."""
         found: list[tuple[bytes, bytes]] = []
-        pages, low, high = self._store.cache.of(self._low).pages, self._low, self._high
+        pages, low, high = self._store.cache.row_pages(self._low), self._low, self._high
         while pages is not None and low < high and len(found) < limit:
             page = pages.at(low)
             if not isinstance(page, RowPage) or page.since > self._snapshot:

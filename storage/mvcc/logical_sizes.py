@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 from rocksdict import WriteBatch
 
-from journal.event import Event, Write
+from journal.event import Write
 from storage import steps
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table
@@ -37,6 +37,7 @@ from storage.encoding.versions import (
     stored_under,
     write_batch,
 )
+from storage.mvcc.row_counts import Run
 from storage.mvcc.scans import StagedLayer
 
 SIZES_PREFIX = keys.prefix(0, 11)
@@ -88,16 +89,16 @@ class VersionBytes:
         """Start counting an event that is applied in parts, with the totals that its transaction has `staged`."""
         self._unfinished = defaultdict(int, staged)
 
-    def note(self, events: Sequence[Event]) -> None:
+    def note(self, runs: Iterable[Run]) -> None:
         """Add the versions that these events write. The parts of a large event are added with its last part."""
         changes = self._changes
-        for event in events:
+        for event, writes in runs:
             if not (event.more or event.part):
-                add_bytes(changes, event.writes)
+                add_bytes(changes, writes)
                 continue
             if not event.part:
                 self.begin({})
-            add_bytes(self._unfinished, event.writes)
+            add_bytes(self._unfinished, writes)
             if not event.more:
                 for prefix, size in self._unfinished.items():
                     changes[prefix] += size

@@ -12,6 +12,8 @@ from __future__ import annotations
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, compress, groupby
+from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
 from journal.event import Event, Write, WriteKind
@@ -22,6 +24,8 @@ COUNTS_PREFIX = keys.prefix(0, 8)
 _STORAGE_BYTES = 4
 _RECORD = struct.Struct(">qQ")
 _STORAGE = struct.Struct(">I")
+_KEY, _KIND, _STORAGE_OF = itemgetter(0), itemgetter(2), itemgetter(slice(_STORAGE_BYTES))
+_SHAPE, _WRITES = attrgetter("more", "part", "catalog_changes"), attrgetter("writes")
 
 _ROWS_ADDED = {
     WriteKind.INSERT: 1,
@@ -31,6 +35,8 @@ _ROWS_ADDED = {
     WriteKind.KEY_UPDATE: 0,
 }
 _ADDED_BY_BYTE = {bytes([kind]): added for kind, added in _ROWS_ADDED.items()}
+_IS_KIND = {kind: bytes([byte == kind[0] for byte in range(256)]) for kind in _ADDED_BY_BYTE}
+"""For each kind of row write, a translation table that maps it to 1 and all other bytes to 0."""
 _WRITTEN_BYTES = (
     (bytes([WriteKind.INSERT]),),
     (bytes([WriteKind.UPDATE]), bytes([WriteKind.KEY_UPDATE])),
@@ -39,6 +45,9 @@ _WRITTEN_BYTES = (
 """The write kinds that each field of `RowWrites` counts, in field order."""
 _KIND_BYTES = tuple([bytes([kind]) if kind in _ROWS_ADDED else b"" for kind in range(max(WriteKind) + 1)])
 """Each WriteKind as a byte, or b"" for kinds that do not affect rows (index entries and system records)."""
+
+Run = tuple[Event, list[Write]]
+"""An event or a part of one, and its writes, which may be followed by those of later events (`runs_of`)."""
 
 
 class RowCount(NamedTuple):
@@ -167,33 +176,20 @@ class RowCounts:
         """
         self._unfinished = Counter(tally)
 
-    def note(self, events: Sequence[Event]) -> None:
-        """Count the writes of these events."""
-        start = 0
-        for place, event in enumerate(events):
-            if not (event.more or event.part or event.catalog_changes):
-                continue
-            self._note_ordinary(events[start:place])
-            start = place + 1
-            if not (event.more or event.part):
-                self.add_transaction(tally_of(event.writes))
-                continue
-            if not event.part:
-                self.begin()
-            self._unfinished.update(tally_of(event.writes))
-            if not event.more:
-                self.add_transaction(self._unfinished)
-                self.begin()
-        self._note_ordinary(events[start:])
-
-    def _note_ordinary(self, events: Sequence[Event]) -> None:
-        """Count several events in one pass. None of them may create a storage id."""
-        kinds = _KIND_BYTES
-        written = [
-            key[:_STORAGE_BYTES] + kinds[kind] for event in events for key, _, kind in event.writes if kinds[kind]
-        ]
-        if written:
-            self.add(Counter(written))
+    def note(self, runs: Iterable[Run]) -> None:
+        """Count the writes of events, given as `runs_of` them."""
+        for event, writes in runs:
+            if event.more or event.part:
+                if not event.part:
+                    self.begin()
+                self._unfinished.update(tally_of(writes))
+                if not event.more:
+                    self.add_transaction(self._unfinished)
+                    self.begin()
+            elif event.catalog_changes:
+                self.add_transaction(tally_of(writes))
+            else:
+                self.add(tally_of(writes))
 
     def add_transaction(self, tally: Counter[bytes]) -> None:
         """Add the tally of one transaction, which may have filled a storage id that it created.
@@ -237,17 +233,28 @@ def record_key(storage: int) -> bytes:
     return COUNTS_PREFIX + _STORAGE.pack(storage)
 
 
+def runs_of(events: Iterable[Event]) -> list[Run]:
+    """Combine consecutive small events without schema changes, so that their writes are counted in one pass."""
+    runs: list[Run] = []
+    for shape, group in groupby(events, _SHAPE):
+        alike = [*group]
+        if any(shape):
+            runs += zip(alike, map(_WRITES, alike), strict=True)
+        else:
+            runs.append((alike[0], [*chain.from_iterable(map(_WRITES, alike))]))
+    return runs
+
+
 def tally_of(writes: Sequence[Write]) -> Counter[bytes]:
     """Count row writes by storage id and kind. Each key is the storage id (4 bytes) plus the kind (1 byte)."""
-    kinds = _KIND_BYTES
-    written = {kinds[kind] for _, _, kind in writes} - {b""}
-    if not written:
-        return Counter()  # only index entries
-    storages = {key[:_STORAGE_BYTES] for key, _, _ in writes}
-    if len(storages) == len(written) == 1:  # most large transactions make one kind of write to one table
-        (storage,), (kind_byte,) = storages, written
-        return Counter({storage + kind_byte: sum([1 for _, _, kind in writes if kinds[kind]])})
-    return Counter([key[:_STORAGE_BYTES] + kinds[kind] for key, _, kind in writes if kinds[kind]])
+    kinds = bytes(map(_KIND, writes))
+    tally: Counter[bytes] = Counter()
+    for kind in _ADDED_BY_BYTE:
+        if kind in kinds:
+            chosen = compress(writes, kinds.translate(_IS_KIND[kind]))
+            for storage, times in Counter(map(_STORAGE_OF, map(_KEY, chosen))).items():
+                tally[storage + kind] = times
+    return tally
 
 
 def tally_of_kinds(key: bytes, kinds: Sequence[int]) -> Counter[bytes]:

@@ -29,7 +29,7 @@ from storage.disk_room import DiskRoom
 from storage.mvcc.catalog_history import AppliedEvents
 from storage.mvcc.garbage import GarbageCollector
 from storage.mvcc.logical_sizes import Sizes, VersionBytes
-from storage.mvcc.row_counts import RowCount, RowCounts, RowWrites, tally_of_summary
+from storage.mvcc.row_counts import RowCount, RowCounts, RowWrites, runs_of, tally_of_summary
 from storage.mvcc.table_sizes import TableSizes
 from storage.ranges.range_map import FIRST_KEY, RangeMap
 from storage.ranges.read_requests import HOLD, TableTotal, ViewStatus
@@ -232,7 +232,7 @@ class RemoteSizes(TableSizes):
 
     def _count_writes(self) -> None:
         if self._uncounted:
-            self._row_counts.note(self._uncounted)
+            self._row_counts.note(runs_of(self._uncounted))
             self._uncounted = []
 
     def _count_part(self, event: Event) -> None:
