@@ -15,12 +15,14 @@ third of the cost of a loop. Guarded by tests/frontend/bench_transactions.py.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any
 
+from frontend.errors import SqlError
 from frontend.services.plans.plan_cache import PlannedStatement
 from frontend.session.state.prepared import LONG, PreparedStatement, expand_formats
+from frontend.session.state.replies import CommandTags, command_tags
 from frontend.sql.parser import ast
 from frontend.types.integers import SURE_BYTES, SURE_DIGITS
 from frontend.wire.codec import messages
@@ -38,12 +40,10 @@ if TYPE_CHECKING:
 PARAMETERS_MAX = 100
 """Statements with more parameters do not use the fast path."""
 
-TAGS_COUNT = 16
-"""The length of `PreparedBatch.tags`."""
-
 _FORMATS = frozenset((0, 1))
-_BINARY_INTEGERS = {f"integer{packer.size}": packer.unpack for packer in map(Struct, ("!h", "!i", "!q"))}
+_BINARY_INTEGERS = {f"integer{packer.size}": packer.unpack_from for packer in map(Struct, ("!h", "!i", "!q"))}
 _FACTORIES_MAX = 1000
+_NULL_LENGTH = 2**32 - 1  # Lengths are read as unsigned, so any other negative one leads past the end of the message.
 
 BindReader = Callable[[bytes, int], list[Any] | None]
 """A function from (Bind body, offset of the parameters) to the values, or None if the layout is not as expected.
@@ -69,7 +69,7 @@ class PreparedBatch:
             quickly.
         was_long: The last optimistic run was abandoned, so the next one is skipped.
         encode: Encodes rows as DataRow messages; None if the statement returns no rows.
-        tags: CommandComplete messages for small row counts.
+        tags: CommandComplete messages by row count.
         counts_rows: True if the tag counts rows returned, False if it counts rows changed.
         timings: The statement's entry in pg_stat_statements, once the session's timer has looked it up.
     """
@@ -86,6 +86,7 @@ class PreparedBatch:
     formats: tuple[int, ...]
     run: Callable[..., Any]
     planned: PlannedStatement
+    tags: CommandTags
 
     def __init__(self, prepared: PreparedStatement, head_bytes: int) -> None:
         self.prepared = prepared
@@ -96,7 +97,6 @@ class PreparedBatch:
         self.encode: RowEncoder | None = None
         self.relations: tuple[tuple[int, int], ...] = ()
         self.has_side_effects = self.is_short = self.was_long = False
-        self.tags: tuple[bytes, ...] = ()
         self.counts_rows = False
         self.timings: StatementTimings | None = None
 
@@ -114,7 +114,7 @@ class PreparedBatch:
         self.run = partial(client.runner.run_short, planned) if self.is_short else planned.compiled.run_inline
         self.relations = planned.relations
         self.has_side_effects = planned.has_side_effects
-        self.tags = _tags(planned.tag)
+        self.tags = command_tags(planned.tag)
         self.counts_rows = planned.tag == "SELECT"
 
     def may_run(self, in_block: bool) -> bool:
@@ -127,15 +127,6 @@ class PreparedBatch:
             self.was_long = False  # this is the same message, delivered again
             return False
         return (in_block or not self.has_side_effects) and (self.planned.tries > 0 or self.planned.may_retry())
-
-    def complete(self, count: int) -> bytes:
-        """Return CommandComplete for a row count too large for `tags`."""
-        return messages.command_complete(f"{self.planned.tag} {count}")
-
-
-@cache
-def _tags(tag: str) -> tuple[bytes, ...]:
-    return tuple([messages.command_complete(f"{tag} {count}") for count in range(TAGS_COUNT)])
 
 
 def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], body: bytes) -> PreparedBatch | None:
@@ -191,39 +182,48 @@ def bind_reader(decoders: list[Callable[[bytes], Any]], tail: bytes) -> BindRead
         decoders: One decoder per parameter, for the format in which it is sent.
         tail: The bytes expected after the parameters (the result format codes).
     """
-    kinds = [(SURE_DIGITS.get(decode, 0), SURE_BYTES.get(decode, 0)) for decode in decoders]
-    return _factory(tuple(kinds))(*decoders, tail)
+    kinds = tuple([(SURE_DIGITS.get(decode, 0), SURE_BYTES.get(decode, 0)) for decode in decoders])
+
+    def read_slowly(body: bytes, offset: int) -> list[Any] | None:
+        return _factory(((0, 0),) * len(decoders))(*decoders, tail, None)(body, offset)
+
+    return _factory(kinds)(*decoders, tail, read_slowly)
 
 
 @lru_cache(_FACTORIES_MAX)
 def _factory(kinds: tuple[tuple[int, int], ...]) -> Callable[..., BindReader]:
     """Generate a factory of Bind readers for one combination of parameter kinds.
 
+    Integers are decoded where they are found. Other decoders may have side effects, and run only once the message has
+    proved well-formed. That must also precede any error, so an invalid integer starts over without the shortcuts.
+
     Args:
-        kinds: For each parameter, the maximum number of digits that plain `int` can decode, and the size in bytes of
-            its binary integer form. 0 disables that shortcut.
+        kinds: For each parameter, the maximum number of characters that plain `int` can decode, and the size in bytes
+            of its binary integer form. 0 disables that shortcut.
     """
     count = len(kinds)
-    names = ", ".join([f"d{place}" for place in range(count)])
-    lines = [f"def make({names}{', ' if count else ''}tail):", " def read(body, p):"]
-    for place in range(count):
+    lines, values = [], []
+    for place, (digits, size) in enumerate(kinds):
+        raw = "body[p + 4:(p := p + 4 + n)]"
+        usual = f"d{place}({raw})" if digits or size else raw
         lines += [
-            f"  (n{place},) = length(body, p)",
-            f"  if n{place} >= 0: r{place} = body[p + 4:(p := p + 4 + n{place})]",
-            f"  elif n{place} == -1: r{place} = b''; p += 4",
-            "  else: return None",
+            "(n,) = length(body, p)",
+            *[f"if n <= {digits}: v{place} = int({raw})"] * bool(digits),
+            *[f"if n == {size}: (v{place},) = integer{size}(body, p + 4); p += {4 + size}"] * bool(size),
+            f"{'elif' if digits or size else 'if'} n == {_NULL_LENGTH}: v{place} = None; p += 4",
+            f"else: v{place} = {usual}",
         ]
-    lines.append("  if body[p:] != tail: return None")
-    values = ", ".join(
-        [
-            (f"int(r{place}) if n{place} <= {digits} and r{place}.isdigit() else " if digits else "")
-            + (f"integer{size}(r{place})[0] if n{place} == {size} else " if size else "")
-            + f"None if n{place} < 0 else d{place}(r{place})"
-            for place, (digits, size) in enumerate(kinds)
-        ]
-    )
-    lines += [f"  return [{values}]", " return read"]
-    names_of_module: dict[str, Any] = {"length": Struct("!i").unpack_from, **_BINARY_INTEGERS}
+        values.append(f"v{place}" if digits or size else f"None if v{place} is None else d{place}(v{place})")
+    lines = [
+        f"def make({''.join([f'd{place}, ' for place in range(count)])}tail, read_slowly):",
+        " def read(body, offset):",
+        "  try:",
+        *map("   ".__add__, ["p = offset", *lines]),
+        "  except (ValueError, SqlError): return read_slowly(body, offset)",
+        f"  return [{', '.join(values)}] if body[p:] == tail else None",
+        " return read",
+    ]
+    names_of_module: dict[str, Any] = {"length": Struct("!I").unpack_from, "SqlError": SqlError, **_BINARY_INTEGERS}
     exec(compile("\n".join(lines), f"<bind reader of {count} parameters>", "exec"), names_of_module)
     made: Callable[..., BindReader] = names_of_module["make"]
     return made

@@ -39,7 +39,7 @@ from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
 from frontend.session.commands.routines import SessionRoutines
 from frontend.session.protocol import extended_query, simple_query
-from frontend.session.protocol.fast_path import TAGS_COUNT, PreparedBatch, build_batch
+from frontend.session.protocol.fast_path import PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
 from frontend.session.state import as_of, identity, initial_settings, strict
@@ -817,7 +817,7 @@ class Session(Client):
         if batch is None or self._prepared.get(batch.prepared.name) is not batch.prepared or replies.held_reply:
             batch = None
         elif batch.node is not None:
-            return self._run_control(batch, described, began)
+            return self._run_control(batch, batch.node, described, began)
         transaction = block.transaction
         newest = block.newest.catalog if block.temporary is None else block.newest_catalog
         if (
@@ -834,12 +834,12 @@ class Session(Client):
             if batch is None:
                 return None
             if batch.node is not None:
-                return self._run_control(batch, described, began)
+                return self._run_control(batch, batch.node, described, began)
         in_block = block.state.in_block
         if transaction is None:
             if block.state is FAILED or (not permitted and self.reads.waits):
                 return None
-        elif block.state is not OPEN or (not permitted and transaction.is_read_committed and self.reads.waits):
+        elif block.state is not OPEN or (not permitted and self.reads.waits and transaction.is_read_committed):
             return None
         meter = self.meter
         if (batch.is_short and not batch.may_run(in_block)) or (meter.has_budget and self.throttle.is_due()):
@@ -882,8 +882,7 @@ class Session(Client):
                 block.statement.begin()
                 rows = runner.write_inline(batch.planned, state)
             reply = prefix + batch.encode(rows) if rows and batch.encode is not None else prefix
-            count = len(rows) if batch.counts_rows else state.processed
-            tag = batch.tags[count] if count < TAGS_COUNT else batch.complete(count)
+            tag = batch.tags[len(rows) if batch.counts_rows else state.processed]
             if replies.worker_side is not None:
                 replies.worker_side.answer(reply, tag, is_final=not batch.planned.writes)
             reply += tag
@@ -914,10 +913,9 @@ class Session(Client):
             timer.record_batch(batch, reply, began)
         return reply
 
-    def _run_control(self, batch: PreparedBatch, described: bool, began: float) -> bytes | None:
+    def _run_control(self, batch: PreparedBatch, node: ast.Transaction, described: bool, began: float) -> bytes | None:
         """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""
-        node = batch.node
-        if node is None or self.block.state is FAILED:
+        if self.block.state is FAILED:
             return None
         prefix = batch.described if described else messages.BIND_COMPLETE
         reply = transactions.run_fast_path(self, node, prefix)

@@ -7,6 +7,7 @@ COMMIT waiting for the journal          decided(None) ──▶ `reply`; decided
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Iterator, Sequence
+from functools import cache
 from operator import length_hint
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -35,17 +36,27 @@ _CONTEXT_FREE_TEXT = (
     frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.XID, oids.CID, oids.BOOL, oids.JSON}) | oids.STRING_TYPES
 )
 _ASCII_TEXT = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.XID, oids.CID, oids.BOOL, oids.VOID})
-_TAGS: dict[tuple[str, int], bytes] = {}
+
+
+class CommandTags(dict[int, bytes]):
+    """The CommandComplete messages of one command, by row count. Only those for small counts are kept."""
+
+    def __init__(self, tag: str) -> None:
+        self._tag = tag
+
+    def __missing__(self, count: int) -> bytes:
+        found = messages.command_complete(f"{self._tag} {count}")
+        if count < 64:
+            self[count] = found
+        return found
+
+
+command_tags = cache(CommandTags)
 
 
 def command_complete(tag: str, count: int) -> bytes:
-    """Return the CommandComplete message for a tag and row count. Messages for small counts are cached."""
-    found = _TAGS.get((tag, count))
-    if found is None:
-        found = messages.command_complete(f"{tag} {count}")
-        if count < 64:
-            _TAGS[tag, count] = found
-    return found
+    """Return the CommandComplete message for a tag and row count."""
+    return command_tags(tag)[count]
 
 
 class Timer(Protocol):

@@ -375,7 +375,7 @@ class Function:
         if self.kind == "value":
             self.line("yield EMPTY")  # Unreachable, but makes the function a generator.
         head = f"def {self.name}({', '.join(self.parameters)}):"
-        start = ["out = []", "push = out.append"] if self.rows else []
+        start = ["out = []", *["push = out.append"] * ("push" in "".join(self.lines))] if self.rows else []
         self.module.functions.append("\n".join(["\n    ".join([head, *self.preamble, *start]), *self.lines]))
 
     def compile(self, title: str, result: str | None = None) -> Callable[..., Any]:
