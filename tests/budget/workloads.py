@@ -5,6 +5,7 @@ Generated code counts. Libraries do not, because their versions are not fixed, a
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import random
 import signal
@@ -59,7 +60,7 @@ async def measure() -> dict[str, dict[str, float]]:
                 await bench.run_once("select-only")
             rounds = {name: partial(bench.run_once, name) for name in SCRIPTS}
             rounds |= {name: partial(_run_new_text, bench, text) for name, text in FIRST_TIME.items()}
-            return {name: await _count(run_round) for name, run_round in rounds.items()}
+            return {name: await _count(node, run_round) for name, run_round in rounds.items()}
         finally:
             await node.stop()
 
@@ -69,7 +70,13 @@ async def _run_new_text(bench: Bench, text: str) -> int:
     return 1
 
 
-async def _count(run_round: Callable[[], Awaitable[int]]) -> dict[str, float]:
+async def _settle(node: Node) -> None:
+    """Let the event log and the storage view write what they hold back, so that each transaction counts once."""
+    await asyncio.sleep(0.002)
+    node.services.view.written_database()
+
+
+async def _count(node: Node, run_round: Callable[[], Awaitable[int]]) -> dict[str, float]:
     executed: Counter[str] = Counter()
 
     def enter(frame: FrameType, *_: object) -> Any:
@@ -86,9 +93,11 @@ async def _count(run_round: Callable[[], Awaitable[int]]) -> dict[str, float]:
 
     for _ in range(WARM_UP_ROUNDS):
         await run_round()
+    await _settle(node)
     sys.settrace(enter)
     try:
         transactions = sum([await run_round() for _ in range(ROUNDS)])
+        await _settle(node)
     finally:
         sys.settrace(None)
     return {function: bytecodes / transactions for function, bytecodes in executed.items()}
