@@ -161,20 +161,20 @@ def test_events_are_written_to_rocksdb_in_batches(tmp_path: Path) -> None:
     due: list[Callable[[], None]] = []
     view = StorageView(tmp_path / "view", later=due.append)
     held = view.files.database  # direct access, which does not write the pending events
-    for position in range(1, 101):
+    for position in range(1, 161):
         view.apply([event(position, [(KEYS[position % 6], b"%d" % position, 1)])])
     assert len(due) == 1
     assert held.get(META_KEY) is None
-    assert view.store.get(KEYS[4], view.snapshot) == b"100"
+    assert view.store.get(KEYS[4], view.snapshot) == b"160"
     due.pop()()
     assert held.get(META_KEY) is not None
-    view.apply([event(101, [(KEYS[0], b"101", 1)])])
-    assert scanned(view.store, view.snapshot)[0] == (KEYS[0], b"101")
-    view.apply([event(102, [(PREFIX + b"%d" % number, b"x", 0) for number in range(1000)])])
-    view.apply([event(103, [(KEYS[0], b"part", 1)], more=True)])
+    view.apply([event(161, [(KEYS[0], b"161", 1)])])
+    assert scanned(view.store, view.snapshot)[0] == (KEYS[0], b"161")
+    view.apply([event(162, [(PREFIX + b"%d" % number, b"x", 0) for number in range(1000)])])
+    view.apply([event(163, [(KEYS[0], b"part", 1)], more=True)])
     assert not due
     assert not view._waiting
-    view.apply([event(103, [(KEYS[1], b"last", 1)], part=1)])
+    view.apply([event(163, [(KEYS[1], b"last", 1)], part=1)])
     assert view.store.get(KEYS[0], view.snapshot) == b"part"
     view.close()
 
