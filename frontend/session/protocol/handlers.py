@@ -39,7 +39,7 @@ from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
 from frontend.session.commands.routines import SessionRoutines
 from frontend.session.protocol import extended_query, simple_query
-from frontend.session.protocol.fast_path import TAGS_COUNT, PreparedBatch, build_batch
+from frontend.session.protocol.fast_path import PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
 from frontend.session.state import as_of, identity, initial_settings, strict
@@ -274,17 +274,20 @@ class Session(Client):
         run = self._as_task(repeat) if isinstance(repeat, tuple) else repeat
         self._send_whole((yield from self.runner.until_committed(run, is_retry=True)))
 
-    def _continue_as_task(self, statement: InlineStatement, end: BaseException, *, commits: bool) -> None:
+    def _continue_as_task(
+        self, statement: InlineStatement, end: BaseException, *, commits: bool, has_waited: bool = False
+    ) -> None:
         """Start a task for an inline statement that must wait or has been offloaded. Re-raise any other `end`.
 
         Args:
-            end: The exception that ended the statement's first attempt.
+            end: The exception that ended the statement's latest attempt.
             commits: Outside a transaction block, commit after the statement. If false, Sync commits.
+            has_waited: The clock of statement_timeout is already running.
         """
         if self.replies.worker_side is not None:
             self.replies.worker_side.finish(end)
         self.meter.stop()
-        if offloaded_to(end) is not None:
+        if (worker := offloaded_to(end)) is not None:
             self.state_changed_us = postgres_now()
         elif not isinstance(end, (LockConflict, MustWait, WouldBlock)):
             raise end
@@ -292,7 +295,13 @@ class Session(Client):
             self.block.statement.undo()
         if self.block.transaction is not None and not statement[0].has_side_effects:
             self.block.statement.begin()  # An inline read has set no mark, so a retry would undo the statement before.
-        self.limits.begin_statement()
+        if not has_waited:
+            self.limits.begin_statement()
+        if type(end) is LockConflict and worker is None and self._may_retry_inline():
+            self.block.statement.undo()
+            waiting = self._run_after_wait(statement, end, commits)
+            self.tasks.start_waiting(waiting, partial(self._retry_inline, statement, commits))
+            return
         missed = end.pending if isinstance(end, WouldBlock) else None
         if missed is not None and self.block.transaction is None and not self.settings.touched:
             self.tasks.start(self._read_after_miss(statement, missed, commits))
@@ -300,6 +309,47 @@ class Session(Client):
         has_only_read = isinstance(end, MustRetry) and self.block.transaction is None
         run = self._as_task(statement, None if has_only_read or isinstance(end, (MustWait, WouldBlock)) else end)
         self.tasks.start(self._run_and_reply(run, commits, missed))
+
+    def _may_retry_inline(self) -> bool:
+        """Check whether an attempt can be repeated as it is, once the transaction has the one lock that it lacked."""
+        transaction = self.block.transaction
+        return not (
+            transaction is None
+            or transaction.has_remote_locks
+            or transaction.results_sent
+            or self.block.participants.are_enlisted  # `Runner.execute` tells them which attempt was the last.
+        )
+
+    def _run_after_wait(
+        self, statement: InlineStatement, conflict: LockConflict, commits: bool
+    ) -> Generator[Signal, None, None]:
+        """Wait for a lock, and then run the statement. `_retry_inline` usually takes over after the wait."""
+        yield from self.runner.retry.wait_in_statement(conflict)
+        yield 0.0  # If the lock was free, the task has no stack yet.
+        yield from self._run_and_reply(self._as_task(statement), commits, None)
+
+    def _retry_inline(self, statement: InlineStatement, commits: bool) -> None:
+        """Run an inline statement again without a task, now that it has been granted a lock. Hot path."""
+        planned, formats, described, before, _ = statement
+        runner = self.runner
+        self.meter.start()
+        try:
+            if self.block.must_plan_again:
+                raise MustWait
+            rows = runner.run_inline(planned, runner.state.parameters)
+            reply = self._answer(planned, rows, formats, described=described, before=before)
+        except BaseException as end:
+            self._continue_as_task(statement, end, commits=commits, has_waited=True)
+            return
+        runner.retry.release_unneeded()
+        self.meter.stop()
+        if self.block.state.in_block:
+            self._send_whole(reply)
+            self.limits.idle()
+        elif not commits:
+            self.replies.held_reply = reply
+        elif reply := self._end_statement(reply, statement):
+            self._send_whole(reply)
 
     def _read_after_miss(
         self, statement: InlineStatement, missed: Pending, commits: bool
@@ -767,7 +817,7 @@ class Session(Client):
         if batch is None or self._prepared.get(batch.prepared.name) is not batch.prepared or replies.held_reply:
             batch = None
         elif batch.node is not None:
-            return self._run_control(batch, described, began)
+            return self._run_control(batch, batch.node, described, began)
         transaction = block.transaction
         newest = block.newest.catalog if block.temporary is None else block.newest_catalog
         if (
@@ -784,12 +834,12 @@ class Session(Client):
             if batch is None:
                 return None
             if batch.node is not None:
-                return self._run_control(batch, described, began)
+                return self._run_control(batch, batch.node, described, began)
         in_block = block.state.in_block
         if transaction is None:
             if block.state is FAILED or (not permitted and self.reads.waits):
                 return None
-        elif block.state is not OPEN or (not permitted and transaction.is_read_committed and self.reads.waits):
+        elif block.state is not OPEN or (not permitted and self.reads.waits and transaction.is_read_committed):
             return None
         meter = self.meter
         if (batch.is_short and not batch.may_run(in_block)) or (meter.has_budget and self.throttle.is_due()):
@@ -832,8 +882,7 @@ class Session(Client):
                 block.statement.begin()
                 rows = runner.write_inline(batch.planned, state)
             reply = prefix + batch.encode(rows) if rows and batch.encode is not None else prefix
-            count = len(rows) if batch.counts_rows else state.processed
-            tag = batch.tags[count] if count < TAGS_COUNT else batch.complete(count)
+            tag = batch.tags[len(rows) if batch.counts_rows else state.processed]
             if replies.worker_side is not None:
                 replies.worker_side.answer(reply, tag, is_final=not batch.planned.writes)
             reply += tag
@@ -864,10 +913,9 @@ class Session(Client):
             timer.record_batch(batch, reply, began)
         return reply
 
-    def _run_control(self, batch: PreparedBatch, described: bool, began: float) -> bytes | None:
+    def _run_control(self, batch: PreparedBatch, node: ast.Transaction, described: bool, began: float) -> bytes | None:
         """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""
-        node = batch.node
-        if node is None or self.block.state is FAILED:
+        if self.block.state is FAILED:
             return None
         prefix = batch.described if described else messages.BIND_COMPLETE
         reply = transactions.run_fast_path(self, node, prefix)
@@ -946,6 +994,8 @@ class Session(Client):
 
 
 INLINE_EXECUTORS.add(Session._answer)
-INLINE_ENTRY_POINTS.add(Session.run_extended_batch, Session._query_inline, Session._execute_inline)
+INLINE_ENTRY_POINTS.add(
+    Session.run_extended_batch, Session._query_inline, Session._execute_inline, Session._retry_inline
+)
 SUSPENDABLE.add(Session._in_slices)
 WITH_FALLBACK.add(Session._parse_short)
