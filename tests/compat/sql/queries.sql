@@ -77,9 +77,7 @@ SELECT id FROM emp, emp;
 WITH RECURSIVE up AS (SELECT id, name, boss, 1 AS depth FROM emp WHERE id = 6 UNION ALL SELECT e.id, e.name, e.boss, depth + 1 FROM emp e JOIN up ON e.id = up.boss) SELECT * FROM up ORDER BY depth;
 WITH RECURSIVE n AS (SELECT 1 AS i UNION SELECT (i * 2) % 7 FROM n) SELECT * FROM n ORDER BY i;
 WITH RECURSIVE t (n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM t WHERE n < 100) SELECT sum(n) FROM t;
--- diverges: SEARCH and CYCLE are not supported
 WITH RECURSIVE tree AS (SELECT id, boss FROM emp WHERE boss IS NULL UNION ALL SELECT e.id, e.boss FROM emp e, tree t WHERE e.boss = t.id) SEARCH DEPTH FIRST BY id SET ord SELECT * FROM tree ORDER BY ord;
--- diverges: SEARCH and CYCLE are not supported
 WITH RECURSIVE tree AS (SELECT id, boss FROM emp WHERE boss IS NULL UNION ALL SELECT e.id, e.boss FROM emp e, tree t WHERE e.boss = t.id) CYCLE id SET is_cycle USING path SELECT * FROM tree ORDER BY id;
 WITH a AS MATERIALIZED (SELECT 1 AS x), b (y) AS NOT MATERIALIZED (SELECT x + 1 FROM a) SELECT * FROM a, b;
 WITH a AS (SELECT 1) SELECT * FROM b;

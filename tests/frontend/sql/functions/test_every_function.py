@@ -134,6 +134,18 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "inet_client_port": ("inet_client_port() > 0 or inet_client_port() is null",),
     "mxid_age": ("pg_typeof(mxid_age('5'::xid))",),
     "obj_description": ("obj_description('every'::regclass)", "obj_description('every'::regclass, 'pg_class')"),
+    # The usual keys would give results that depend on which other calls share the statement.
+    **{
+        f"pg_advisory_unlock{mode}": tuple(
+            call
+            for key in ("901", "901, 902")
+            for call in (
+                f"pg_advisory_unlock{mode}({key})",
+                f"case when pg_try_advisory_lock{mode}({key}) then pg_advisory_unlock{mode}({key}) end",
+            )
+        )
+        for mode in ("", "_shared")
+    },
     "pg_advisory_unlock_all": ("pg_typeof(pg_advisory_unlock_all())",),
     "pg_available_extension_versions": (
         "(select made.version from pg_available_extension_versions() as made where name = 'plpgsql')",
