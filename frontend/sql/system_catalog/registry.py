@@ -31,6 +31,7 @@ from frontend.sql.plan.virtual_relations import VirtualScanRequest
 from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
 from storage.catalog.catalog import Catalog
+from storage.catalog.maps import KeyIndex
 from storage.catalog.objects import (
     INFORMATION_SCHEMA_OID,
     PG_CATALOG_OID,
@@ -219,7 +220,7 @@ class VirtualRelation(Struct, eq=False):
         return [row for value in dict.fromkeys(flatten(values or [])) for row in self.lookup(position, value, context)]
 
 
-SHARED_CACHE_BUILDERS.add(VirtualRelation._kept_rows, VirtualRelation._kept_lookup)
+SHARED_CACHE_BUILDERS.add(VirtualRelation._kept_rows, VirtualRelation._kept_lookup, KeyIndex.cover)
 
 Objects = Collection[CatalogObject | VirtualRelation]
 ObjectRowsFunction = Callable[[Context, Objects], Iterable[Row]]
