@@ -173,7 +173,7 @@ def main() -> None:
         "--postgresql",
         type=Path,
         default=INSTALLED,
-        help="an installation with pgvector, such as conda-forge's; the default's build crashes on some CPUs",
+        help="an installation with pgvector 0.8, such as conda-forge's; the default's build crashes on some CPUs",
     )
     arguments = parser.parse_args()
     vectors, port = embeddings(arguments.rows + arguments.queries), free_port()
