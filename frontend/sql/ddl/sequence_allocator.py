@@ -370,8 +370,11 @@ class SequenceState:
 
         def make() -> StoredPosition | None:
             nonlocal block, base, definition, follows
-            # This is a retry after a conflict with another node. Larger blocks conflict less often.
             if block is not None:
+                # The values that follow a setval belong to the next caller of nextval, which may be on another node.
+                if base.epoch != self._stored.epoch:
+                    return None
+                # This is a retry after a conflict with another node. Larger blocks conflict less often.
                 self._block_count = min(self._block_count * 2, BLOCK_MAX)
             definition = self.definition
             follows = self._row_ts == self._own_ts
@@ -382,7 +385,7 @@ class SequenceState:
         def done(verdict: Verdict | None) -> None:
             self._in_flight = False
             if verdict is None:
-                self._has_ended = True
+                self._has_ended = block is None
             elif verdict.committed:
                 self._refresh()
                 if base.epoch == self._stored.epoch:

@@ -113,6 +113,22 @@ def test_setval_takes_effect_on_all_nodes_immediately(session: TestSession) -> N
     assert int(other.execute("select last_value from s")[0][0] or 0) > 5001
 
 
+def test_setval_ends_a_reservation_that_another_node_makes_in_advance(session: TestSession) -> None:
+    node = session.node
+    other = TestSession(node)
+    other.sequences = SequenceAllocator(node, lambda: 0.0).session(other)
+    values(other, 1)
+    node.held = []
+    values(other, BLOCK_MIN - 2)
+    late, node.held = node.held, None
+    assert late
+    session.execute("select setval('s', 5000)")
+    node.held = late
+    node.release()
+    assert values(session, 1) == [5001]
+    assert values(other, 1)[0] > 5001
+
+
 def test_rolled_back_sequence_does_not_affect_a_new_one_with_its_oid(tmp_path: Path) -> None:
     """An OID can be reused after a restart. Values drawn from the old sequence must not affect the new one."""
     node = Node(tmp_path / "view")
