@@ -57,6 +57,7 @@ REFUSED: dict[str, list[str]] = {
         "SELECT NULL::pg_class",
         "SELECT 'a'::information_schema.sql_identifier",
     ],
+    "Privileges on single system columns": ["CREATE TABLE x (a int); GRANT SELECT (tableoid) ON x TO PUBLIC"],
     "`LIKE`, `LOCK`, `COMMENT` and `REINDEX` on system relations": [
         "CREATE TABLE x (LIKE pg_am)",
         "BEGIN; LOCK pg_am",

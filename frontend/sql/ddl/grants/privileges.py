@@ -36,6 +36,7 @@ from frontend.access.privileges import BuiltinKind, Principal, builtin_access, d
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.procs import QUALIFIED_PROCS, all_procs
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.scopes import SYSTEM_COLUMNS
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.routine_names import KINDS, find_function
@@ -322,6 +323,8 @@ def _on_columns(
         if privilege.columns:
             require_possible(letters, ALL_PRIVILEGES["column"], "column")
         for name in privilege.columns:
+            if name in SYSTEM_COLUMNS and isinstance(relation, Table):
+                raise unsupported(f'a privilege on the system column "{name}"')
             column = names.require_column(relation, name)
             wanted.setdefault(column.number, set()).update(letters)
     for number, chosen in sorted(wanted.items()):

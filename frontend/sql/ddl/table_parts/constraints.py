@@ -101,7 +101,13 @@ def merge_check(environment: DdlEnvironment, table: Table, found: Constraint, ad
 
 
 def with_constraint(table: Table, constraint: Constraint) -> Table:
-    """Return the table with a constraint added. Constraints are sorted by name, which is the check order."""
+    """Return the table with a constraint added. Constraints are sorted by name, which is the check order.
+
+    Raises:
+        SqlError: 42P16 for a NO INHERIT check on a partitioned table, which has no rows of its own.
+    """
+    if constraint.kind == "c" and constraint.no_inherit and table.partition_key is not None:
+        raise SqlError("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
     ordered = sorted((*table.constraints, constraint), key=lambda item: item.name)
     return msgspec.structs.replace(table, constraints=tuple(ordered))
 
@@ -326,8 +332,6 @@ def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constrai
 
 def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     assert node.expression is not None
-    if node.no_inherit and table.partition_key is not None:
-        raise SqlError("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
     bound = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None)
     name = node.name
     if name is None:
