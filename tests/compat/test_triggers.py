@@ -74,6 +74,28 @@ def test_a_copy_that_waits_fires_its_triggers_once(node: Server, db: Connection,
     assert db.execute(STATE).fetchall() == [(13, 3, 3)]
 
 
+@pytest.mark.parametrize("target", ["item", "shown"])
+def test_a_copy_does_not_count_rows_that_a_trigger_skips(node: Server, db: Connection, target: str) -> None:
+    db.execute("""
+        CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF NEW.id % 2 = 0 THEN RETURN NULL; END IF;
+            UPDATE total SET n = n; RETURN NEW;
+        END $$;
+        CREATE VIEW shown AS TABLE item;
+        CREATE TRIGGER odd BEFORE INSERT ON item FOR EACH ROW EXECUTE FUNCTION odd();
+        CREATE TRIGGER odd INSTEAD OF INSERT ON shown FOR EACH ROW EXECUTE FUNCTION odd()""")
+    cursor = db.cursor()
+
+    def copy() -> None:
+        with cursor.copy(f"COPY {target} (id) FROM STDIN") as sink:
+            sink.write("2\n3\n4\n5\n7\n")
+
+    with node.connect() as holder:
+        holder.execute("BEGIN; UPDATE total SET n = 10")
+        commit_when_awaited(holder, db, copy)
+    assert cursor.rowcount == 3
+
+
 @pytest.mark.parametrize("ending", ["COMMIT", "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"])
 def test_deferred_triggers_that_wait_take_effect_once(node: Server, db: Connection, ending: str) -> None:
     db.execute("""

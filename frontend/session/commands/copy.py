@@ -297,6 +297,7 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     with inserter.using_tables():
         yield from inserter.finish()
     transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
+    count -= inserter.skipped
     return count
 
 
@@ -305,6 +306,7 @@ class _Inserter:
 
     Attributes:
         writes_columns: Whole batches are written directly, bypassing the plan, which might read its own writes.
+        skipped: The number of rows for which a trigger has returned NULL.
 
     If the plan calls routines, all its executions share one queue, so that COPY is one statement for triggers.
     """
@@ -321,6 +323,7 @@ class _Inserter:
         self._client = client
         self.table = table
         self.columns = columns
+        self.skipped = 0
         self._convert = [_field_input(client, column, binary, recoder) for column in columns]
         # Typmods are applied per field, so that an error names the column and not just the row.
         self._fit = [typmod_cast(column.type, column.typmod, explicit=False) for column in columns]
@@ -385,8 +388,9 @@ class _Inserter:
         run_inline = planned.compiled.run_inline
 
         def insert_row(row: Sequence[Any]) -> None:
-            state.parameters = row
+            state.parameters, state.processed = row, 0
             run_inline(state)
+            self.skipped += not state.processed
 
         return insert_row
 
@@ -500,10 +504,11 @@ class _Inserter:
 
     def _with_events(self, events: EventQueue, attempt: Attempt) -> Generator[Signal, None, Any]:
         """Run a part of a COPY that calls routines, and retry it as a statement if it conflicts."""
-        restore = events.restorer()
+        restore, skipped = events.restorer(), self.skipped
 
         def restoring() -> Generator[Signal, None, Any]:
             restore()
+            self.skipped = skipped
             return (yield from attempt())
 
         return self._client.runner.execute(restoring)
