@@ -360,8 +360,8 @@ def _types(relation: StreamedRelation, numbers: tuple[int, ...], time: int) -> b
     for oid in dict.fromkeys([relation.table.columns[number - 1].type for number in numbers]):
         made = relation.types.get(oid)
         if made is not None:
-            name = made.record.name if made.record.oid == oid else "_" + made.record.name
-            messages.append(_framed(0, time, b"Y" + _U32(oid) + made.schema.encode() + b"\0" + name.encode() + b"\0"))
+            schema, name = made.base
+            messages.append(_framed(0, time, b"Y" + _U32(oid) + schema.encode() + b"\0" + name.encode() + b"\0"))
     return b"".join(messages)
 
 

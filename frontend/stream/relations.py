@@ -7,9 +7,10 @@ from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.types.registry import type_by_oid
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import Column, Index, MaterializedView, Table, UserType
+from storage.catalog.objects import Column, Domain, Index, MaterializedView, Table, UserType
 from storage.catalog.partitions import ancestors
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
@@ -22,10 +23,20 @@ class KeyOnly(list[Any]):
 
 
 class StreamedType(NamedTuple):
-    """A user-defined type and the name of its schema."""
+    """A user-defined type, and the schema and name under which logical replication announces it."""
 
-    schema: str
     record: UserType
+    base: tuple[str, str]
+
+
+def _base_name(oid: int, catalog: Catalog) -> tuple[str, str]:
+    """Return the schema and name of a type, or of a domain's base type. The schema of a built-in type is empty."""
+    record = catalog.user_type(oid)
+    if record is None:
+        return "", type_by_oid(oid).name
+    if isinstance(record, Domain) and record.oid == oid:
+        return _base_name(record.type, catalog)
+    return catalog.objects[record.schema].name, record.name if record.oid == oid else "_" + record.name
 
 
 def _types_of(table: Table, catalog: Catalog) -> dict[int, StreamedType]:
@@ -33,7 +44,7 @@ def _types_of(table: Table, catalog: Catalog) -> dict[int, StreamedType]:
     for column in table.columns:
         record = None if column.dropped else catalog.user_type(column.type)
         if record is not None:
-            found[column.type] = StreamedType(catalog.objects[record.schema].name, record)
+            found[column.type] = StreamedType(record, _base_name(column.type, catalog))
     return found
 
 

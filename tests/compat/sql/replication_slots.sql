@@ -101,3 +101,16 @@ drop role slots_outsider, slots_follower;
 select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name like 'slots%';
 drop publication slots1;
 drop schema slots1 cascade;
+-- The Type message of a domain names its base type.
+create type slots_mood as enum ('a');
+create domain slots_number as int;
+create domain slots_nested as slots_number;
+create domain slots_list as text[];
+create domain slots_moody as slots_mood;
+create table slots_typed (a slots_nested, b slots_list, c slots_moody, d slots_number[]);
+create publication slots_typed for table slots_typed;
+select slot_name from pg_create_logical_replication_slot('slots_typed', 'pgoutput');
+insert into slots_typed default values;
+select replace(encode(substr(data, 6), 'escape'), current_schema, 'here') from pg_logical_slot_peek_binary_changes('slots_typed', null, null, 'proto_version', '1', 'publication_names', 'slots_typed') where get_byte(data, 0) = ascii('Y');
+select pg_drop_replication_slot('slots_typed');
+drop publication slots_typed;
