@@ -84,6 +84,12 @@ def test_expressions(session: Connection) -> None:
     assert outcome(session, "SELECT '{1:1}/2'::sparsevec") == "0A000"
 
 
+def test_drivers_can_probe_for_missing_members(session: Connection) -> None:
+    assert psycopg.types.TypeInfo.fetch(session, "sparsevec") is None  # as pgvector's `register_vector` does
+    for probe in ("to_regtype('public.sparsevec')", "to_regprocedure('l2_norm(sparsevec)')"):
+        assert outcome(session, f"SELECT {probe}") is None
+
+
 @soak
 @needs_icu
 def test_the_expected_values_are_those_of_pgvector() -> None:
@@ -171,3 +177,8 @@ def test_aggregates_on_disk(session: Connection) -> None:
     with session.transaction():
         session.execute("SET LOCAL work_mem = '64kB'")
         assert session.execute(query).fetchall() == [(n, f"[{2 * n + 3000},2]", f"[{n + 1500},1]") for n in range(3000)]
+
+
+def test_explain_does_not_show_the_extension_as_a_schema(session: Connection) -> None:
+    plan = session.execute("EXPLAIN SELECT FROM unnest(ARRAY['[1]'::vector]) v WHERE vector_dims(v) = 1").fetchall()
+    assert "Filter: (vector_dims(" in str(plan)

@@ -5,8 +5,12 @@ from __future__ import annotations
 import re
 
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.errors import unsupported
+from frontend.errors import SqlError
 from storage.catalog.catalog import Catalog
+
+
+class MissingMember(SqlError):
+    """The refusal of such a member. `to_regtype` and similar functions, which drivers probe with, return NULL."""
 
 
 def refuse_missing(catalog: Catalog, kind: str, name: str, position: int = 0) -> None:
@@ -15,4 +19,5 @@ def refuse_missing(catalog: Catalog, kind: str, name: str, position: int = 0) ->
         fact = EXTENSIONS[extension]
         if name and re.fullmatch(fact.missing, name):
             hint = f"ALTER EXTENSION {extension} UPDATE adds it." if name in dict(fact.types) else None
-            raise unsupported(f"the {kind} {name} of extension {extension}", hint=hint, position=position)
+            message = f"the {kind} {name} of extension {extension} is not supported"
+            raise MissingMember("0A000", message, hint=hint, position=position)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.evaluation.context import Context
@@ -284,5 +285,7 @@ def _definitions(node: logical.Plan) -> dict[int, Any]:
 
 
 def function_name(signature: str) -> str:
-    """Return the name in the signature of a call."""
-    return signature.partition("(")[0].removeprefix(ROUTINE_PREFIX)
+    """Return the name in the signature of a call, without an extension's prefix, which would look like a schema."""
+    name = signature.partition("(")[0]
+    prefix, _, member = name.partition(".")
+    return member if member and prefix in EXTENSIONS else name.removeprefix(ROUTINE_PREFIX)

@@ -18,6 +18,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.settings.profiles import profile_of
 from frontend.settings.settings import split_identifiers
+from frontend.sql.binder.missing_members import MissingMember
 from frontend.sql.binder.types import Types
 from frontend.sql.dsql.checks import check_parameter
 from frontend.sql.functions.numeric.numbers import int8_checked, truncated_quotient
@@ -228,7 +229,7 @@ def _name_resolver(oid: int) -> Any:
         try:
             value = type_by_oid(oid).input(name, -1, context)
         except SqlError as error:
-            if error.sqlstate in _NO_SUCH_OBJECT:
+            if error.sqlstate in _NO_SUCH_OBJECT or isinstance(error, MissingMember):
                 return None
             raise
         return int(value)
