@@ -297,8 +297,8 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     with inserter.using_tables():
         yield from inserter.finish()
     transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
-    count -= inserter.skipped
-    return count
+    skipped: int = inserter.skipped
+    return count - skipped
 
 
 class _Inserter:
