@@ -158,6 +158,19 @@ def test_script(servers: tuple[Server, Oracle], script: Path, mode: str) -> None
     assert not found, "\n".join([f"{len(found)} differences", *found])
 
 
+@needs_icu
+@pytest.mark.long
+def test_behavior_that_depends_on_the_minor_release(servers: tuple[Server, Oracle]) -> None:
+    """The expected values are those of PostgreSQL 15.20, since the system's server may be older."""
+    with servers[0].connect() as own, own.transaction(force_rollback=True):
+        own.execute("CREATE EXTENSION IF NOT EXISTS btree_gist")
+        distances = "'NaN'::float8 <-> 1, 'NaN'::float8 <-> 'NaN', 'inf'::float8 <-> 'inf', '-inf'::float8 <-> 'inf'"
+        assert own.execute(f"SELECT ARRAY[{distances}]::text").fetchone() == ("{Infinity,0,0,Infinity}",)
+        own.execute("CREATE TABLE dumped (a int); ALTER TABLE dumped ALTER a SET (pg_attver=5, n_distinct=3)")
+        options = own.execute("SELECT attoptions FROM pg_attribute WHERE attrelid = 'dumped'::regclass AND attnum = 1")
+        assert options.fetchone() == (["n_distinct=3"],)
+
+
 def _joined(parts: str, most: int, between: str = "") -> Callable[[random.Random], str]:
     return lambda chance: between.join(chance.choices(parts.split("/"), k=chance.randint(0, most)))
 

@@ -47,7 +47,9 @@ def _column_options(environment: DdlEnvironment, oid: int, action: Action) -> No
     column = names.require_column(table, action.name or "")
     options = dict(column.options)
     if action.kind == "set column options":
-        options.update(checked_options(action.options, COLUMN_OPTIONS))
+        # PostgreSQL 15.20 keeps pg_attver for itself and ignores attempts to set it, which an older pg_dump writes.
+        given = [option for option in action.options if option.name != "pg_attver"]
+        options.update(checked_options(given, COLUMN_OPTIONS))
     else:
         for option in action.options:
             options.pop(option.name, None)

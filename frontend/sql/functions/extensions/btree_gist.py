@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf, isfinite, isnan
 from typing import Any
 
 from frontend.builtin.registry import SCALARS, scalar
@@ -12,6 +13,8 @@ from frontend.types.datetime import Interval, is_infinite_timestamp
 
 def _numeric_distance(name: str, left: Any, right: Any) -> Any:
     """Use the type's own subtraction and absolute value, which check for overflow."""
+    if not (isfinite(left) and isfinite(right)):
+        return 0.0 if left == right or (isnan(left) and isnan(right)) else inf
     return SCALARS[f"{name}abs({name})"].call(SCALARS[f"{name}mi({name},{name})"].call(left, right))
 
 
