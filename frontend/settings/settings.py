@@ -294,6 +294,7 @@ It can be set for a role, for a database or for all.
 """
 
 
+STANDARD_STRINGS = "standard_conforming_strings"
 TRACK_STATEMENTS = "pg_stat_statements.track"
 
 DPU_PER_MINUTE = "boreal.dpu_per_minute"
@@ -477,6 +478,8 @@ EFFECTIVE: tuple[Definition, ...] = (
         "administrators set it with ALTER ROLE."
     )),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
+    Definition(STANDARD_STRINGS, "on", _boolean, "If off, a backslash begins an escape in ordinary strings.", True),
+    Definition("escape_string_warning", "on", _boolean, "Whether an escape in an ordinary string causes a warning."),
     Definition("check_function_bodies", "on", _boolean, "Whether CREATE FUNCTION checks a quoted body."),
     Definition(
         "client_connection_check_interval", "500ms", _integer,
@@ -619,9 +622,6 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
     Definition("transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
     Definition("xmloption", "content", _choice, "There is no xml type.", values=("content", "document")),
-    Definition(
-        "escape_string_warning", "on", _boolean, "Backslashes are ordinary in standard strings; no warning is given.",
-    ),
     Definition("synchronize_seqscans", "on", _boolean, "Scans are in key order."),
     Definition("gin_fuzzy_search_limit", "0", _integer, "All rows are found."),
     Definition("gin_pending_list_limit", "4MB", _integer, "There are no pending lists.", unit="kB"),
@@ -639,7 +639,6 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
         values=("pgoutput, test_decoding",),
     ),
     Definition("timezone_abbreviations", "Default", _only_default, "There is one set.", values=("Default",)),
-    Definition("standard_conforming_strings", "on", _only_default, "Always on.", True, values=("on",)),
     Definition("default_with_oids", "off", _without_oids, "Tables have no OIDs."),
     Definition("array_nulls", "on", _only_default, "Always on.", values=("on",)),
     Definition("backslash_quote", "safe_encoding", _choice, "Always safe_encoding.", values=("safe_encoding",)),
@@ -782,6 +781,16 @@ def definitions() -> dict[str, Definition]:
 
 
 _SIMPLE_IDENTIFIER = re.compile(r"[^\W\d][\w$]*")
+
+
+def refuse_nonstandard_strings(name: str, value: str | None) -> None:
+    """Raise 0A000 for turning standard_conforming_strings off, which only the client itself may do.
+
+    Otherwise the owner of a database or trigger could change where the strings in another role's script end.
+    """
+    if name.lower() == STANDARD_STRINGS and parse_boolean(value or "on") is False:
+        hint = "Send SET from the client, or use a connection option."
+        raise unsupported(f'turning parameter "{STANDARD_STRINGS}" off in a function or a stored setting', hint=hint)
 
 
 def unrecognized(name: str) -> SqlError:

@@ -106,6 +106,8 @@ def undo_statements(
 def _statements(
     view: StorageView, parts: Iterable[Event | None], context: Context, transaction: Transaction, txid: int
 ) -> Iterator[str | None]:
+    if context.get_setting("standard_conforming_strings") == "off":  # The session would misread the statements.
+        raise SqlError("0A000", "sys.undo_sql is not supported with standard_conforming_strings off")
     tables = yield from _read_changes(view, parts, context, txid)
     if not tables:
         raise SqlError("55000", f'transaction {txid} changed no rows in database "{context.database_name}"')

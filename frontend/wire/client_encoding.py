@@ -8,6 +8,7 @@ session/commands/copy.py.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from struct import Struct
 from typing import Protocol
 
@@ -41,7 +42,7 @@ _STRINGS = {
 """By frontend message type: (offset of the first string, number of strings)."""
 
 
-_CLIENT_ONLY = ("SJIS", "GBK", "UHC", "GB18030")
+CLIENT_ONLY = ("SJIS", "GBK", "UHC", "GB18030")
 """The encodings in which a client can take part of a character for a backslash, or the reverse."""
 
 _QUOTED = re.compile(
@@ -72,22 +73,27 @@ def _to_server(recoder: Recoder, kind: int, body: bytes) -> bytes:
         if not end:
             return body
     strings = [recoder.to_server(text) for text in body[start : end - 1].split(b"\0")]
-    if kind in (_QUERY, _PARSE) and recoder.encoding.name in _CLIENT_ONLY and b"\\'" in strings[-1]:
+    if kind in (_QUERY, _PARSE) and recoder.encoding.name in CLIENT_ONLY and b"\\'" in strings[-1]:
         _refuse_escaped_quotes(strings[-1])
     return b"".join((body[:start], b"\0".join(strings), body[end - 1 :]))
 
 
-def handle_translated(session: Session, recoder: Recoder, kind: int, body: bytes) -> bool:
-    """Convert a client message to UTF-8, parse it, and call the session method that handles it.
+def handle_translated(
+    session: Session, recoder: Recoder | None, rewrite: Callable[[str], str] | None, kind: int, body: bytes
+) -> bool:
+    """Convert a client message to UTF-8, parse it, `rewrite` its SQL, and call the session method that handles it.
 
     Return True for Query, Parse, Bind, Describe, Execute and Sync. Return False, without handling the message, for any
     other type byte `kind`.
     """
-    body = _to_server(recoder, kind, body)
+    if recoder is not None:
+        body = _to_server(recoder, kind, body)
     if kind == _QUERY:
-        session.query(messages.parse_string(body))
+        sql = messages.parse_string(body)
+        session.query(sql if rewrite is None else rewrite(sql))
     elif kind == _PARSE:
-        session.parse(*messages.parse_parse(body))
+        name, sql, types = messages.parse_parse(body)
+        session.parse(name, sql if rewrite is None else rewrite(sql), types)
     elif kind == _BIND:
         session.bind(*messages.parse_bind(body))
     elif kind == _EXECUTE:

@@ -61,7 +61,7 @@ REPORTING: Final = 32  # the session has messages to send before the next ReadyF
 NORMAL: Final = 0
 SKIPPING: Final = 1
 COPYING_IN: Final = 2
-TRANSLATING: Final = 3  # like NORMAL, for a client encoding other than UTF-8
+TRANSLATING: Final = 3  # like NORMAL, for a client encoding other than UTF-8 or SQL that must be rewritten
 
 # Kinds of message in progress (_command).
 NO_COMMAND: Final = 0
@@ -118,7 +118,7 @@ class PostgresConnection(asyncio.Protocol):
         "_barrier_batch", "_barrier_error", "_blocked", "_buffer", "_buffered", "_channel", "_chunks", "_command",
         "_disconnects", "_dispatching", "_ended", "_granted", "_incomplete", "_limits", "_lost", "_mode",
         "_needed", "_output", "_output_bytes", "_paused_bytes", "_position", "_reading_paused", "_reads", "_recoder",
-        "_registry", "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches",
+        "_registry", "_rewrite", "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches",
         "fresh_until", "loop", "session", "startup", "write_paused",
     )  # fmt: skip
 
@@ -157,6 +157,7 @@ class PostgresConnection(asyncio.Protocol):
         self._mode = NORMAL
         self._usual_mode = NORMAL  # the mode to return to after COPY or skipping
         self._recoder: Recoder | None = None
+        self._rewrite: Callable[[str], str] | None = None
         self._command = NO_COMMAND
         self._dispatching = False
         self._ended = False  # the client has sent EOF
@@ -295,7 +296,16 @@ class PostgresConnection(asyncio.Protocol):
         recoder = self._recoder = recoder_for(encoding)
         channel = self._channel.inner if isinstance(self._channel, TranslatedChannel) else self._channel
         self._channel = channel if recoder is None else TranslatedChannel(recoder, channel)
-        before, self._usual_mode = self._usual_mode, NORMAL if recoder is None else TRANSLATING
+        self._choose_usual_mode()
+
+    def set_sql_rewriter(self, rewrite: Callable[[str], str] | None) -> None:
+        """Pass the SQL of further Query and Parse messages through `rewrite`, unless it is None."""
+        self._rewrite = rewrite
+        self._choose_usual_mode()
+
+    def _choose_usual_mode(self) -> None:
+        before = self._usual_mode
+        self._usual_mode = NORMAL if self._recoder is None and self._rewrite is None else TRANSLATING
         if self._mode == before:
             self._mode = self._usual_mode
 
@@ -673,7 +683,8 @@ class PostgresConnection(asyncio.Protocol):
             self.fresh_until = 0.0
         if kind not in _READING or self._mode != self._usual_mode or self.loop.time() < self.fresh_until:
             return False
-        readable = self._recoder is None or body.isascii()  # a message that is not decoded yet always waits
+        # A message always waits if its translation may differ from it.
+        readable = not self._mode or (body.isascii() and b"\\" not in body)
         if readable and not cast(Session, self.session).wants_snapshot(kind, body):
             return False
         self._barrier_batch = self.batches
@@ -754,7 +765,7 @@ class PostgresConnection(asyncio.Protocol):
             if self._mode == TRANSLATING:
                 self._command = QUERY if kind == _Q else SYNC if kind == _S else EXTENDED
                 self._raise_barrier_error()
-                if not handle_translated(session, cast(Recoder, self._recoder), kind, body):
+                if not handle_translated(session, self._recoder, self._rewrite, kind, body):
                     self._dispatch_rare(kind, body)
             elif self._mode == SKIPPING:
                 if kind == _S:

@@ -152,6 +152,12 @@ class Connection(Protocol):
     def set_client_encoding(self, encoding: str) -> None:
         """Use `encoding`, a value of client_encoding, for all further text to and from the client."""
 
+    def set_sql_rewriter(self, rewrite: Callable[[str], str] | None) -> None:
+        """Pass the SQL of further Query and Parse messages through `rewrite`, unless it is None.
+
+        It may raise SqlError, and may change only a text that has a backslash.
+        """
+
     def begin_copy_in(self) -> None:
         """Expect CopyData messages from the client, for COPY FROM or the receiving half of CopyBoth."""
 

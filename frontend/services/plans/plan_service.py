@@ -182,6 +182,7 @@ class PlanService:
             settings.get(STATEMENT_AUTHOR),
             settings.get("restrict_nonsystem_relation_kind"),
             settings.get("plpgsql.variable_conflict"),
+            settings.get("standard_conforming_strings"),  # It decides whether a routine is refused.
         )
         scope = self._scope_number((catalog.version, authority_version, key))
         outlasts_ddl = catalog.version == authority_version and not is_historical and ENABLED.plan_dependencies

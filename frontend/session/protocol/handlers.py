@@ -59,11 +59,13 @@ from frontend.session.state.prepared import (
 from frontend.session.state.replies import command_complete
 from frontend.session.state.runner import MustWait, TimeSliceExceeded
 from frontend.session.system.information import SessionInformation
-from frontend.settings.settings import IDENTITY, OF_CONNECTION, TRACK_STATEMENTS, definitions
+from frontend.settings.settings import IDENTITY, OF_CONNECTION, STANDARD_STRINGS, TRACK_STATEMENTS, definitions
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
+from frontend.sql.parser.nonstandard_strings import to_standard
 from frontend.transaction.locks import LockConflict, MustRetry
+from frontend.wire.client_encoding import CLIENT_ONLY
 from frontend.wire.codec import messages
 from storage.waiting import Pending, WouldBlock, wait
 
@@ -127,6 +129,8 @@ class Session(Client):
                 connection.set_connection_option(name, settings.amount(name))
         if settings.get("client_encoding") != "UTF8":
             connection.set_client_encoding(settings.get("client_encoding") or "UTF8")
+        if settings.get(STANDARD_STRINGS) == "off":
+            connection.set_sql_rewriter(self._with_standard_strings)
         self._reported = dict(settings.reported())
         self._reported_version = settings.version
         for name, value in self._reported.items():
@@ -159,8 +163,16 @@ class Session(Client):
             self.connection.set_connection_option(lowered, self.settings.amount(lowered))
         if lowered == "client_encoding" and self.replies.worker_side is None:
             self.connection.set_client_encoding(self.settings.get(lowered) or "UTF8")
+        if lowered == STANDARD_STRINGS:
+            is_off = self.settings.get(lowered) == "off"
+            self.connection.set_sql_rewriter(self._with_standard_strings if is_off else None)
         if lowered.startswith("default_transaction_"):
             self.block.modes.load_defaults()
+
+    def _with_standard_strings(self, sql: str) -> str:
+        self.replies.release()  # The previous statement's reply precedes any warning or error.
+        warn = self.context.send if self.settings.get("escape_string_warning") == "on" else None
+        return to_standard(sql, warn, may_escape_quotes=self.settings.get("client_encoding") not in CLIENT_ONLY)
 
     def _set_account(self) -> None:
         context, role = self.context, self.context.login_role_oid

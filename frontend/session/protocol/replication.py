@@ -89,6 +89,9 @@ class ReplicationSession(Session):
         self.tasks.deadline = 0.0  # statement_timeout applies only to SQL
         self.tasks.start(self._run(sql))
 
+    def _with_standard_strings(self, sql: str) -> str:
+        return sql if replication_commands.is_command(sql) else super()._with_standard_strings(sql)
+
     def _only_shows(self, sql: str) -> bool:
         if len(sql) > TEXT_HERE_MAX:  # The parser would block the node.
             return False

@@ -24,7 +24,14 @@ from frontend.session.state.sequence_functions import SessionSequenceFunctions
 from frontend.session.state.transaction_modes import MODES
 from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
-from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, require_short, split_identifiers
+from frontend.settings.settings import (
+    IDENTITY,
+    READ_ONLY_SESSION,
+    TOKENS_VALID_FROM,
+    refuse_nonstandard_strings,
+    require_short,
+    split_identifiers,
+)
 from frontend.sql.ddl.stored.definitions import with_calls_resolved
 from frontend.sql.plan.snapshot_privileges import newer_than_snapshot
 from frontend.sql.routines.stack import add_stack
@@ -450,7 +457,7 @@ class SessionContext:
         require_settable(self.principal, name)
         settings = self.settings
         if value is not None:
-            settings.normalize(name, value)
+            refuse_nonstandard_strings(name, settings.normalize(name, value))
             if name.lower() == "default_text_search_config":
                 try:
                     configuration_setting(self, value)
@@ -465,6 +472,8 @@ class SessionContext:
         This also applies the side effects of special parameters: transaction modes, role and session_authorization.
         """
         require_short(name, value or "")
+        if self.routines.depth:
+            refuse_nonstandard_strings(name, value)
         if self.is_read_only_session:
             read_only.require_harmless(name, value, is_rollback_only=self.tries_changes)
         if name.lower() == READ_ONLY_SESSION:

@@ -113,9 +113,15 @@ _NO_DOLLAR_QUOTE = re.compile(r"(?<![\w$])\$(?![A-Za-z_$])")
 _MASKED = re.compile(r"[^\x00-\x7f]|[\x00-\x08\x0b\x0e-\x1f]")
 # An exponent after which sqlglot would mistake the next operator for the exponent's sign, as in 1e0+1.
 _EXPONENT = re.compile(r"[0-9][eE](?=[0-9_]+[+-])")
-_CONTINUATION = re.compile(r"[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:[ \t\n\r\f]|--[^\n\r]*[\n\r])*")
+CONTINUATION = re.compile(r"[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:[ \t\n\r\f]|--[^\n\r]*[\n\r])*")
 _ESCAPE = re.compile(r"''|\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|(.))", re.DOTALL)
 _STRING_PREFIX = re.compile(r"(?<![\w$\x80-\U0010ffff])(?:[bBxXeE]|[uU]&)\Z")
+_QUOTED_OR_COMMENT = re.compile(
+    r"""/\*|--[^\n\r]*|"[^"]*"?|'[^']*'?|(?<![\w$\x80-\U0010ffff])"""
+    r"""(?:[eE]'(?:[^'\\]+|''|\\.)*'?|(\$(?!\d)\w*\$).*?(?:\1|\Z))""",
+    re.DOTALL,
+)
+_COMMENT_MARK = re.compile(r"/\*|\*/")
 _CONTROL_ESCAPES = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 _UPPER_TO_LOWER = {upper: upper + 32 for upper in range(ord("A"), ord("Z") + 1)}
 
@@ -170,9 +176,9 @@ def tokenize(text: str) -> Tokens:
 
 
 def _tokenize(text: str) -> Tokens:
-    masked = text
+    masked = _without_block_comments(text) if "*/*" in text else text
     if not text.isascii() or _MASKED.search(text):
-        masked = _MASKED.sub(lambda match: "_" if match[0] > "\x7f" else "\x7f", text)
+        masked = _MASKED.sub(lambda match: "_" if match[0] > "\x7f" else "\x7f", masked)
     if _EXPONENT.search(masked):
         masked = _EXPONENT.sub("0f", masked)
     tokenizer: sqlglot_tokens.Tokenizer = _RAW_TOKENIZER
@@ -191,6 +197,28 @@ def _tokenize(text: str) -> Tokens:
     if failure is not None:
         spans = [span for span in spans if span[0] + 1 < (failure.position or 0)]
     return _assemble(text, spans, failure)
+
+
+def comment_end(text: str, start: int) -> int | None:
+    """Return the offset after the block comment that begins at `start`, or None if it is unterminated."""
+    depth = 0
+    for mark in _COMMENT_MARK.finditer(text, start):
+        depth += 1 if mark[0] == "/*" else -1
+        if not depth:
+            return mark.end()
+    return None
+
+
+def _without_block_comments(text: str) -> str:
+    """Replace block comments with spaces. sqlglot miscounts their nesting at `/*/*` and `*/*`."""
+    pieces, done, offset = list[str](), 0, 0
+    while found := _QUOTED_OR_COMMENT.search(text, offset):
+        start, offset = found.span()
+        if found[0] == "/*":
+            offset = comment_end(text, start) or len(text)
+            pieces += text[done:start], " " * (offset - start)
+            done = offset
+    return "".join([*pieces, text[done:]])
 
 
 def _raw_token_spans(tokenizer: sqlglot_tokens.Tokenizer, text: str) -> tuple[list[tuple[int, int]], bool]:
@@ -229,16 +257,9 @@ def _skip_blank(text: str, offset: int) -> int:
             while offset < size and text[offset] not in "\n\r":
                 offset += 1
         elif text.startswith("/*", offset):
-            start, depth, offset = offset, 1, offset + 2
-            while depth:
-                if offset >= size:
-                    raise error_at("unterminated /* comment", text[start:], start)
-                if text.startswith("/*", offset):
-                    depth, offset = depth + 1, offset + 2
-                elif text.startswith("*/", offset):
-                    depth, offset = depth - 1, offset + 2
-                else:
-                    offset += 1
+            if (end := comment_end(text, offset)) is None:
+                raise error_at("unterminated /* comment", text[offset:], offset)
+            offset = end
         else:
             break
     return offset
@@ -398,11 +419,11 @@ def _continued(text: str, spans: list[tuple[int, int]], index: int, *, escapes: 
     start, end = spans[index]
     while True:
         body = text[text.index("'", start) + 1 : end - 1]
-        parts.append(_unescape(body, start) if escapes else body.replace("''", "'") if "''" in body else body)
+        parts.append(unescape(body, start) if escapes else body.replace("''", "'") if "''" in body else body)
         index += 1
         if index >= len(spans) or text[spans[index][0]] != "'":
             break
-        gap = _CONTINUATION.match(text, end)
+        gap = CONTINUATION.match(text, end)
         if gap is None or gap.end() != spans[index][0]:
             break
         start, end = spans[index]
@@ -495,7 +516,7 @@ def _dollar(text: str, spans: list[tuple[int, int]], index: int, result: Tokens)
     return _span_after(spans, index, stop)
 
 
-def _unescape(body: str, start: int) -> str:
+def unescape(body: str, start: int) -> str:
     """Decode the body of an E'' string. Octal and hexadecimal byte escapes are interpreted as UTF-8."""
     if "\\" not in body:
         return body.replace("''", "'")

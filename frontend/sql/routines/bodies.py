@@ -13,6 +13,7 @@ from frontend.evaluation.routines import CallSite
 from frontend.evaluation.trigger_data import Row
 from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.types import POLYMORPHIC, stored_fields
+from frontend.sql.parser.nonstandard_strings import require_standard
 from frontend.sql.routines import aggregates, plpgsql, sql_functions
 from frontend.sql.routines.signatures import Body, call_types, direct_call
 from frontend.types import oids
@@ -24,6 +25,8 @@ from storage.encoding.records import record_class_for
 
 def validate(context: Context, routine: Routine) -> None:
     """Check the body of a new routine. If it is polymorphic, its types are unknown, and only its syntax is checked."""
+    if not routine.is_standard_body:
+        require_standard(context, routine.body)
     language = sql_functions if routine.language == "sql" else plpgsql
     if POLYMORPHIC.isdisjoint(routine.signature):
         language.validate(
@@ -43,6 +46,8 @@ def compile_routine(context: Context, routine: Routine, site: CallSite, scope: i
     types = call_types(context, routine, site)
     if routine.kind == "a":
         return aggregates.compile_body(context, routine, types, scope)
+    if not routine.is_standard_body:
+        require_standard(context, routine.body)
     if routine.language == "sql":
         body = sql_functions.compile_body(context, routine, types, scope)
     else:

@@ -18,6 +18,7 @@ from frontend.sql.functions.other_types.arrays import array_append, array_cat
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
+from frontend.sql.parser.nonstandard_strings import require_standard
 from frontend.sql.parser.plpgsql import SQLSTATE, sqlstates_of
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
@@ -255,6 +256,7 @@ class Dynamic:
         """Return the statements of a text. Each of `arguments` is a record whose only field is a value of USING."""
         if text is None:
             raise SqlError("22004", "query string argument of EXECUTE is null")
+        require_standard(session.context, text)
         key = text, tuple([argument.types[0] for argument in arguments])
         found = self._queries.get(key)
         if found is not None:

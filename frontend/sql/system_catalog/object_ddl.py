@@ -20,6 +20,7 @@ from frontend.sql.deparse.statements import deparse_expression, is_call
 from frontend.sql.deparse.stored_text import current_text, parsed_expression, private_tree
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import FunctionCall, Node, TableItem
+from frontend.sql.parser.nonstandard_strings import as_shown
 from frontend.sql.system_catalog.operator_schemas import operator_text, qualify_operators, with_qualified_operators
 from frontend.sql.text_search import objects as text_search
 from frontend.types.collations import written_collation
@@ -123,9 +124,9 @@ def expression_text(context: Context, text: str, holder: object = None) -> str:
         catalog.extensions or catalog.has_members(Routine) or any(isinstance(item, UserRange) for item in catalog.types)
     ):
         text = _without_schemas(context, text)
-    if "\\" in text and context.get_setting("standard_conforming_strings") == "on":
+    if "\\" in text:
         text = _QUOTED.sub(lambda found: found[1].replace("\\\\", "\\") if found[1] else found[0], text)
-    return shortened(context, text)
+    return as_shown(context, shortened(context, text))
 
 
 _QUOTED = re.compile(r"""\bE('(?:[^'\\]|''|\\\\)*')|\bE'(?:[^'\\]|''|\\.)*'|'[^']*'|"[^"]*\"""")
@@ -383,7 +384,7 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
     tables = remove_visible_schemas(context, query)
     names = [column.name for column in view.columns]
     text = deparse_view(query, names, lambda item: tables.get(id(item), ()), pretty=readable)
-    return shortened(context, text + ";")
+    return as_shown(context, shortened(context, text + ";"))
 
 
 def remove_visible_schemas(context: Context, tree: Node) -> dict[int, list[str]]:

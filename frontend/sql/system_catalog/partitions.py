@@ -6,9 +6,11 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from frontend.builtin.keywords import quote_string
 from frontend.builtin.registry import scalar, set_returning
 from frontend.evaluation.context import Context
 from frontend.sql.deparse.stored_text import shown
+from frontend.sql.parser.nonstandard_strings import as_shown
 from frontend.sql.system_catalog import object_ddl
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object
 from frontend.sql.system_catalog.relations import key_collation, operator_class_oid
@@ -72,7 +74,7 @@ def _constant(context: Context, part: KeyPart, data: bytes | int, *, is_typed: b
     text = str(value).lower() if part.type == oids.BOOL else type_by_oid(part.type).output(value, context)
     if part.type in _BARE and re.fullmatch(_BARE[part.type], text):
         return text
-    quoted = "'" + text.replace("'", "''") + "'"
+    quoted = as_shown(context, quote_string(text))
     return f"{quoted}::{object_ddl.type_text(context, part.type, part.typmod)}" if is_typed else quoted
 
 

@@ -27,6 +27,7 @@ from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import SHARED_CACHE_BUILDERS
 from frontend.modules import import_all
+from frontend.sql.parser.nonstandard_strings import is_standard
 from frontend.sql.plan.virtual_relations import VirtualScanRequest
 from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
@@ -71,13 +72,14 @@ class _RowCache(Struct, eq=False):
     """A relation's cached results for one catalog and, if the rows depend on it, one search path.
 
     Attributes:
+        settings: The search path and standard_conforming_strings, if the rows depend on them.
         rows: All rows, or None until a statement needs them.
         indexes: Indexes over `rows`, by column position (from 0) and value.
         found: Results of lookups that were answered without `rows`, by column position and value.
     """
 
     catalog: Catalog
-    search_path: Sequence[str] | None
+    settings: tuple[Sequence[str], bool] | None
     rows: list[Row] | None = None
     indexes: dict[int, dict[Any, list[Row]]] = {}
     found: dict[tuple[int, Any], list[Row]] = {}
@@ -167,11 +169,12 @@ class VirtualRelation(Struct, eq=False):
         All sessions share the cache and a statement can be interrupted at any point, so only complete results may be
         stored in it.
         """
-        catalog, path = context.catalog, context.search_path if self._by_search_path else None
+        catalog = context.catalog
+        path = (context.search_path, is_standard(context)) if self._by_search_path else None
         # A session's private catalog must not evict the cache of the shared one.
         place = catalog.database_oid if catalog.version >= 0 else _OWN
         kept = self._kept.get(place)
-        if kept is None or kept.catalog is not catalog or kept.search_path != path:
+        if kept is None or kept.catalog is not catalog or kept.settings != path:
             kept = _RowCache(catalog, path)
             if place not in self._kept and len(self._kept) >= CACHED_DATABASES_MAX:
                 self._kept = {}

@@ -17,6 +17,7 @@ from frontend.sql.deparse.layout import LayoutDeparser, name_targets
 from frontend.sql.deparse.statements import Deparser
 from frontend.sql.deparse.stored_text import private_tree
 from frontend.sql.parser import ast
+from frontend.sql.parser.nonstandard_strings import as_shown
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import expressions_of
@@ -42,7 +43,7 @@ def standard_body(context: Context, routine: Routine) -> str:
         text = "RETURN " + Deparser(is_one_line=True).expression(statements[0].targets[0].expression)
     else:
         text = "".join(["BEGIN ATOMIC\n", *[f"{_statement_text(each)};\n" for each in statements], "END"])
-    return shortened(context, text)
+    return as_shown(context, shortened(context, text))
 
 
 def _statement_text(statement: ast.Statement) -> str:

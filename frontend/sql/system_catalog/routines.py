@@ -12,6 +12,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.settings.settings import split_identifiers
 from frontend.sql.deparse.stored_text import current_text, shown
+from frontend.sql.parser.nonstandard_strings import as_shown
 from frontend.sql.system_catalog.object_ddl import acl_texts, expression_text, type_text
 from frontend.sql.system_catalog.registry import Row
 from frontend.sql.system_catalog.relations import CONSTRAINT_OID, PROC_OID, TYPE_OID, class_of
@@ -126,7 +127,8 @@ def pg_get_functiondef(context: Context, oid: int) -> str | None:
         lines += [f" LANGUAGE {routine.language}", "".join(flags)]
         for setting, value in routine.settings:
             values = split_identifiers(value) or [""] if setting == "search_path" else [value]
-            lines.append(f" SET {quote_identifier(setting)} TO {', '.join(map(quote_string, values))}")
+            listed = as_shown(context, ", ".join(map(quote_string, values)))
+            lines.append(f" SET {quote_identifier(setting)} TO {listed}")
     quote = f"${kind}"
     while quote in proc.source:
         quote += "x"

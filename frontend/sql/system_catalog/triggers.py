@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
 from frontend.sql.deparse.stored_text import shown
+from frontend.sql.parser.nonstandard_strings import as_shown
 from frontend.sql.system_catalog import object_ddl
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.object_names import function_to_text
@@ -76,7 +77,7 @@ def _action(context: Context, trigger: Trigger) -> str:
         name = member_name(context.catalog, routine, context.search_path).removesuffix("()")
     else:
         name = function_to_text(trigger.function, context) or ""
-    arguments = ", ".join(["'" + text.replace("'", "''") + "'" for text in trigger.arguments])
+    arguments = ", ".join([as_shown(context, quote_string(text)) for text in trigger.arguments])
     return f"EXECUTE FUNCTION {name}({arguments})"
 
 

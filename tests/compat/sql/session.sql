@@ -66,7 +66,6 @@ SET client_encoding = 'UTF8';
 SET NAMES 'utf8';
 SHOW client_encoding;
 SET client_encoding = 'nope';
--- diverges: always on
 SET standard_conforming_strings = off;
 SET standard_conforming_strings = on;
 SET client_min_messages = warning;

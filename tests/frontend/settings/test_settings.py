@@ -149,7 +149,6 @@ DIFFERENT = {
     **{
         name: "PostgreSQL has none without pgvector" for name in definitions() if name.startswith(("hnsw.", "ivfflat."))
     },
-    "escape_string_warning": "no warning either way",
     "max_stack_depth": "PostgreSQL's bound depends on the host",
     "output_plugin_libraries": "only PostgreSQL 16.15 and later have it",
     "timezone_abbreviations": "PostgreSQL takes the value for a file name",

@@ -17,7 +17,7 @@ from frontend.builtin.registry import IDENTITY_VALUE, scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.settings.profiles import profile_of
-from frontend.settings.settings import split_identifiers
+from frontend.settings.settings import refuse_nonstandard_strings, split_identifiers
 from frontend.sql.binder.types import Types
 from frontend.sql.dsql.checks import check_parameter
 from frontend.sql.functions.numeric.numbers import int8_checked, truncated_quotient
@@ -171,6 +171,7 @@ def set_config(context: Context, name: str | None, value: str | None, is_local: 
         raise SqlError("0A000", "set_config with a NULL value is not supported", hint="Use RESET.")
     if profile_of(context).is_strict:
         check_parameter(name)
+    refuse_nonstandard_strings(name, value)
     return context.set_setting(name, value, bool(is_local))
 
 

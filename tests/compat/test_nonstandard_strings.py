@@ -1,0 +1,63 @@
+"""standard_conforming_strings = off, beyond sql/nonstandard_strings.sql.
+
+Goal: a string ends where it ends in PostgreSQL, since anything else allows SQL injection, and what cannot honor the
+setting is refused. Method: random texts of quotes, escapes and comments run on both servers.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+
+import psycopg
+import pytest
+
+from frontend.sql.parser.nonstandard_strings import CHARACTERS_MAX, MARKS_MAX
+from tests.oracle import Oracle
+from tests.server import Server
+
+OFF = "-c standard_conforming_strings=off"
+INSIDE = ("\\", "\\\\", "\\'", "''", "'", '"', "n", "é", "\\47", "\n", "'\n'", "--", "/*", "*/", "$$", "$a$", ", ")
+FORMS = ("'{}'", "'{}'", "E'{}'", "N'{}'", "name'{}'", "$a${}$a$", '1 AS "a{}"', "/*{}*/ 1", "--{}\n1")
+
+
+def rows(connection: psycopg.Connection[tuple[object, ...]], sql: str) -> object:
+    try:
+        return connection.execute(sql.encode()).fetchall()
+    except (psycopg.ProgrammingError, psycopg.DataError):
+        return None
+
+
+def test_strings_end_where_they_do_in_postgresql(boreal: Server, oracle: Oracle) -> None:
+    choices = random.Random(0).choices
+    with boreal.connect(options=OFF) as ours, psycopg.connect(oracle.dsn, options=OFF, autocommit=True) as theirs:
+        for _ in range(2000 if os.environ.get("TEST_SOAK") else 100):
+            sql = "SELECT " + ", ".join(form.format("".join(choices(INSIDE, k=3))) for form in choices(FORMS, k=2))
+            assert rows(ours, sql) == rows(theirs, sql), sql
+
+
+def test_the_client_is_told_of_changes(boreal: Server) -> None:
+    with boreal.connect(options=OFF) as connection:
+        with connection.transaction():
+            connection.execute("SET LOCAL standard_conforming_strings = on")
+            assert connection.info.parameter_status("standard_conforming_strings") == "on"
+        assert connection.info.parameter_status("standard_conforming_strings") == "off"
+
+
+def test_refusals(boreal: Server) -> None:
+    with boreal.connect(options=OFF) as connection:
+        for sql in (
+            r"DO $$ BEGIN PERFORM '\n'; END $$",
+            r"DO $$ BEGIN EXECUTE $a$SELECT '\n'$a$; END $$",
+            r"CREATE FUNCTION f() RETURNS text LANGUAGE sql AS $$SELECT '\n'$$",
+            "CREATE FUNCTION f() RETURNS int SET standard_conforming_strings FROM CURRENT RETURN 1",
+            "ALTER DATABASE postgres SET standard_conforming_strings = false",
+            "ALTER ROLE postgres SET standard_conforming_strings FROM CURRENT",
+            "SELECT set_config('Standard_Conforming_Strings', 'of', false)",
+            "SELECT * FROM sys.undo_sql(1)",
+        ):
+            with pytest.raises(psycopg.errors.FeatureNotSupported, match="standard_conforming_strings"):
+                connection.execute(sql)
+        for body in (b"\\n" * MARKS_MAX, b"\\" + b"n" * CHARACTERS_MAX):
+            with pytest.raises(psycopg.errors.ProgramLimitExceeded):
+                connection.execute(b"SELECT '" + body + b"'")
