@@ -113,7 +113,7 @@ _NO_DOLLAR_QUOTE = re.compile(r"(?<![\w$])\$(?![A-Za-z_$])")
 _MASKED = re.compile(r"[^\x00-\x7f]|[\x00-\x08\x0b\x0e-\x1f]")
 # An exponent after which sqlglot would mistake the next operator for the exponent's sign, as in 1e0+1.
 _EXPONENT = re.compile(r"[0-9][eE](?=[0-9_]+[+-])")
-CONTINUATION = re.compile(r"[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:[ \t\n\r\f]|--[^\n\r]*[\n\r])*")
+CONTINUATION = re.compile(r"[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:[ \t\n\r\f]+|--[^\n\r]*[\n\r])*")
 _ESCAPE = re.compile(r"''|\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|(.))", re.DOTALL)
 _STRING_PREFIX = re.compile(r"(?<![\w$\x80-\U0010ffff])(?:[bBxXeE]|[uU]&)\Z")
 _QUOTED_OR_COMMENT = re.compile(
