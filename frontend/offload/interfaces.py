@@ -24,8 +24,8 @@ class WorkerLink(Protocol):
     def ask(self, verb: str, *arguments: Any) -> Any:
         """Send a request for this session to the node, and return its result or raise its error."""
 
-    def end_retries(self) -> None:
-        """Make the node call `lock_requests.end_retries`. If that raises a conflict, the node kills the worker."""
+    def end_retries(self, lock_count: int) -> None:
+        """Make the node confirm the locks after the first `lock_count`. After a conflict, it kills the worker."""
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
         """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit.
@@ -56,6 +56,8 @@ class OffloadBlockState(Protocol):
     @property
     def counts(self) -> Counts:
         """Return the activity counters of the session's database."""
+
+    def confirm_new_locks(self, start: int) -> None: ...
 
 
 class OffloadContextState(Context, Protocol):

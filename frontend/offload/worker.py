@@ -217,12 +217,12 @@ class WorkerSide:
             raise ipc.rebuild_error(value)
         return value
 
-    def end_retries(self) -> None:
-        """Make the node call `lock_requests.end_retries`. If that raises a conflict, the node kills the worker."""
+    def end_retries(self, lock_count: int) -> None:
+        """Make the node confirm the locks after the first `lock_count`. After a conflict, it kills the worker."""
         transaction = self._session.block.transaction
-        if transaction is not None and transaction.has_remote_locks:
+        if transaction is not None and transaction.takes_locks:
             self._send_locks()
-        self.ask("end_retries")
+        self.ask("end_retries", lock_count)
 
     def _more_ids(self) -> range:
         count = self._ids_count

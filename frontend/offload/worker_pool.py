@@ -42,7 +42,6 @@ from frontend.offload.interruptible import Offloaded, is_building_shared_cache, 
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
-from frontend.transaction.lock_requests import end_retries
 from frontend.transaction.locks import LockConflict, LockKey
 from frontend.transaction.read_set import ALL_TABLES
 from journal import system
@@ -409,6 +408,8 @@ class Worker:
                 transaction = session.block.transaction
                 if kind == ipc.REQUEST:
                     role, is_restricted, verb, arguments = value
+                    if busy is not None and verb == "end_retries":
+                        raise busy
                     steps = self._answer(verb, arguments)
                     yield from steps_as(session.context, role, steps, restricted=is_restricted) if role else steps
                 elif kind == ipc.READS:
@@ -521,11 +522,12 @@ class Worker:
     def _do_range_map(self) -> RangeMap:
         return cast("RemoteStore", self._session.view.store).router.range_map
 
-    def _do_end_retries(self) -> None:
+    def _do_end_retries(self, lock_count: int) -> None:
         """Record that the client is about to receive rows, so the statement can no longer be retried."""
         transaction = self._session.block.transaction
         assert transaction is not None
-        end_retries(transaction)
+        self._session.block.confirm_new_locks(lock_count)
+        transaction.results_sent = True
 
     def _do_damage(self, message: str) -> NoReturn:
         """Stop the node because the worker found corruption in the storage files, which both processes share."""

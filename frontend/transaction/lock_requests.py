@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from frontend.transaction import locks as locking
 from frontend.transaction.locks import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
 from frontend.transaction.write_buffer import Write
+from journal.event import LockStrength
 from storage.store import NEWEST
 
 if TYPE_CHECKING:
@@ -60,17 +61,19 @@ def has_locked_outdated_row(transaction: Transaction, start: int, snapshot: int)
     return bool(keys) and transaction.store.changed(keys, snapshot, NEWEST)
 
 
-def end_retries(transaction: Transaction) -> None:
-    """Confirm the running statement's locks, and set `results_sent`. Call this in a task.
-
-    Raises:
-        LockConflict: A lock was refused, or its previous holder has changed the row since the snapshot.
-    """
-    count = len(transaction.locked_keys)
-    confirm_locks(transaction)
-    if has_locked_outdated_row(transaction, count, transaction.snapshot):
-        raise locking.MustRetry
-    transaction.results_sent = True
+def checks_for_locks(transaction: Transaction, start: int) -> dict[bytes, int]:
+    """Return a LockStrength for each row lock after the first `start`, which conflicts with all that the lock does."""
+    table = transaction.lock_manager
+    assert table is not None
+    checks: dict[bytes, int] = {}
+    for key in transaction.locked_keys[start:]:
+        if not isinstance(key, bytes):
+            continue
+        if table.held.get(key) is transaction:
+            checks[key] = LockStrength.EXCLUSIVE
+        elif shared := table.shares.get(key, {}).get(transaction):
+            checks[key] = LockStrength.NO_KEY_UPDATE if shared == locking.SHARE else LockStrength.KEY_SHARE
+    return checks
 
 
 def record_table_lock(transaction: Transaction, oid: int, lock: TableLock) -> None:

@@ -302,17 +302,63 @@ def test_a_forked_worker_waits_before_it_sends_rows(sessions: Sessions, run: Cal
     assert running.result() == [11, 1, 1]
 
 
-def test_rows_are_not_sent_if_their_holder_committed_during_the_statement(sessions: Sessions) -> None:
+@pytest.mark.parametrize("size", [1, 9_000_000], ids=["in the node", "forked"])
+@pytest.mark.parametrize("has_committed", [True, False])
+@pytest.mark.parametrize("place", [0, 1], ids=["manager", "second"])
+def test_rows_are_not_sent_if_another_changed_them_during_the_statement(
+    sessions: Sessions, place: int, has_committed: bool, size: int
+) -> None:
     def copy() -> list[str]:
-        sql = "COPY (UPDATE t SET v = v + 1 WHERE pg_advisory_xact_lock(7) IS NOT NULL RETURNING v) TO STDOUT"
-        with sessions.second.cursor().copy(sql) as rows:
+        pause = f"pg_advisory_xact_lock(least(7, 7 * length(repeat('x', {size} + id)))) IS NOT NULL"
+        with session.cursor().copy(f"COPY (UPDATE t SET v = v + 1 WHERE {pause} RETURNING v) TO STDOUT") as rows:
             return [row[0] for row in rows.rows()]
 
-    sessions.third.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 1; SELECT pg_advisory_lock(7)")
-    running = sessions.blocked(sessions.second, copy)
-    sessions.third.execute("COMMIT")
+    session = sessions.all[place]
+    sessions.third.execute("SELECT pg_advisory_lock(7)")
+    running = sessions.blocked(session, copy)
+    sessions.third.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 1" + "; COMMIT" * has_committed)
     sessions.third.execute("SELECT pg_advisory_unlock(7)")
+    if not has_committed:
+        while not sessions.value("SELECT count(*) FROM pg_locks WHERE locktype = 'transactionid'"):
+            assert not running.done()
+        sessions.third.execute("COMMIT")
     assert running.result() == ["11", "1", "1"]
+
+
+@pytest.mark.parametrize("default", ["0", "random()"])  # rows are inserted in bulk, or one by one
+@pytest.mark.parametrize("place", [0, 1], ids=["manager", "second"])
+def test_copy_sees_the_keys_that_changed_while_it_awaited_data(sessions: Sessions, place: int, default: str) -> None:
+    def copy(row: str, meanwhile: str) -> None:
+        with sessions.all[place].cursor().copy("COPY child (id, parent) FROM STDIN") as rows:
+            other.execute(meanwhile)
+            rows.write(row)
+
+    other = sessions.all[1 - place]
+    other.execute(f"CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES t, v int DEFAULT {default})")
+    try:
+        with pytest.raises(errors.UniqueViolation):
+            copy("1\t1\n", "INSERT INTO child VALUES (1)")
+        with pytest.raises(errors.ForeignKeyViolation):
+            copy("2\t2\n", "DELETE FROM t WHERE id = 2")
+        copy("3\t3\n", "DELETE FROM t WHERE id = 3; INSERT INTO t VALUES (3, 0)")
+        copy("4\t1\n", "SELECT FROM t FOR UPDATE")
+        assert sessions.value("SELECT array_agg(id ORDER BY id) FROM child") == [1, 3, 4]
+    finally:
+        other.execute("DROP TABLE child")
+
+
+def test_an_inline_statement_waits_for_a_row_that_it_then_does_not_read(sessions: Sessions) -> None:
+    """A stateless gateway is not sent the long new version, and must fetch it to decide whether to keep the lock."""
+    sql = "UPDATE t SET note = '' WHERE v = 1"
+    sessions.second.execute("UPDATE t SET v = id; ALTER TABLE t ADD UNIQUE (v), ADD note text")
+    sessions.second.execute("INSERT INTO t SELECT i, i FROM generate_series(4, 500) i")
+    for _ in range(3):
+        with sessions.manager.transaction(force_rollback=True):
+            sessions.manager.execute(sql)
+    sessions.second.execute("BEGIN; UPDATE t SET v = 0, note = repeat('x', 3000) WHERE id = 1")
+    waiting = sessions.blocked(sessions.manager, sql)
+    sessions.second.execute("COMMIT")
+    assert waiting.result().rowcount == 0
 
 
 def test_a_very_long_query_requests_no_lock(sessions: Sessions) -> None:

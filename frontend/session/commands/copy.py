@@ -59,7 +59,6 @@ from frontend.sql.plan.logical import (
     Values,
 )
 from frontend.transaction.commit_errors import OC001
-from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
@@ -482,10 +481,12 @@ class _Inserter:
 
         if self._events is not None:
             return (yield from self._with_events(self._events, attempt))
-        self._client.block.statement.begin()
+        block = self._client.block
+        block.statement.begin()
+        lock_count = len(block.current().locked_keys)
         try:
             result = insert()
-            confirm_locks(self._client.block.current())
+            block.confirm_new_locks(lock_count)
         except (LockConflict, SqlError) as error:
             return (yield from self._client.runner.execute(attempt, after=error))
         return result
@@ -601,9 +602,10 @@ class _Inserter:
                 yield TICK
 
         client.block.statement.begin()
+        lock_count = len(client.block.current().locked_keys)
         try:
             yield from attempt()
-            confirm_locks(client.block.current())
+            client.block.confirm_new_locks(lock_count)
         except (LockConflict, SqlError) as error:
             yield from client.runner.execute(attempt, after=error)
 
@@ -738,6 +740,7 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
         target if isinstance(target, Table) else None,
         client.context.get_setting("client_encoding"),
     )
+    lock_count = len(client.block.current().locked_keys)
     state = client.runner.start(planned, ())
     planned.check_privileges()
     as_stored = _stored_columns(planned) if options.format != "binary" else None
@@ -747,7 +750,7 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
         yield from drain(batches, lambda rows: gathered.append(rows[:]))
         batches = gathered
     if planned.writes or state.transaction.has_remote_locks:
-        end_retries(client, state.transaction)
+        end_retries(client, state.transaction, lock_count)
     connection = client.connection
     code = 1 if options.format == "binary" else 0
     connection.send(messages.copy_out_response(code, [code] * len(columns)))

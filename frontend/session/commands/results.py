@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.offload.tasks import TICK, WRITABLE, Signal
 from frontend.session.state.replies import CHUNK_BYTES, command_complete
-from frontend.transaction import lock_requests
 
 if TYPE_CHECKING:
     from frontend.services.plans.plan_cache import PlannedStatement
@@ -54,15 +53,19 @@ def stream(
     return tag if held is None else b"".join(held.chunks) + tag
 
 
-def end_retries(client: Client, transaction: Transaction) -> None:
+def end_retries(client: Client, transaction: Transaction, lock_count: int) -> None:
     """Make the running statement's attempt the last one, because rows that it has held back are about to be sent.
+
+    Args:
+        lock_count: The number of locks that the transaction held before the attempt.
 
     Raises:
         LockConflict: The attempt has run past another transaction's lock, and must be retried instead.
     """
-    lock_requests.end_retries(transaction)
+    client.block.confirm_new_locks(lock_count)
+    transaction.results_sent = True
     if client.replies.worker_side is not None:  # checked last, because the statement can be forked at any point here
-        client.replies.worker_side.end_retries()
+        client.replies.worker_side.end_retries(lock_count)
 
 
 def _send(client: Client, held: _Held | None, message: bytes) -> None:
@@ -78,6 +81,7 @@ class _Held:
     def __init__(self, client: Client, transaction: Transaction) -> None:
         self._client = client
         self._transaction = transaction
+        self._lock_count = len(transaction.locked_keys)
         self._size = 0
         self.chunks: list[bytes] = []
 
@@ -93,7 +97,7 @@ class _Held:
             yield TICK
             if self._size <= HELD_BYTES_MAX:
                 return
-            end_retries(self._client, self._transaction)
+            end_retries(self._client, self._transaction, self._lock_count)
             connection = self._client.connection
             for piece in self.chunks:
                 connection.send(piece)

@@ -338,10 +338,10 @@ class Session(Client):
                 raise MustWait
             rows = runner.run_inline(planned, runner.state.parameters)
             reply = self._answer(planned, rows, formats, described=described, before=before)
+            runner.retry.release_unneeded()  # It reads rows, which a stateless gateway may have to wait for.
         except BaseException as end:
             self._continue_as_task(statement, end, commits=commits, has_waited=True)
             return
-        runner.retry.release_unneeded()
         self.meter.stop()
         if self.block.state.in_block:
             self._send_whole(reply)

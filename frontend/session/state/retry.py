@@ -21,6 +21,7 @@ from frontend.transaction.lock_requests import (
 from frontend.transaction.locks import LOCKS_MAX, SHARE, UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
 from storage.catalog.objects import is_temporary
 from storage.store import NEWEST
+from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
     from frontend.offload.tasks import TaskRunner
@@ -95,7 +96,11 @@ class StatementRetry:
             waited_for, self._waited_for = self._waited_for, []
             # A failed statement leaves its keys to the next one, which takes no locks if it has AS OF.
             if (transaction := self._block.transaction) is not None and transaction.lock_manager is not None:
-                release_unneeded(transaction, waited_for)
+                try:
+                    release_unneeded(transaction, waited_for)
+                except WouldBlock:
+                    self._waited_for = waited_for  # The statement runs again in a task.
+                    raise
                 self._locks.grant_after_downgrade(transaction)
 
     def undo_if_conflicting(self, deadline: float) -> Generator[Signal, None, bool]:

@@ -31,6 +31,7 @@ from frontend.session.state.savepoints import Savepoints
 from frontend.session.state.transaction_modes import PastTransaction, TransactionModes
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.dsql.transaction import StrictTransaction
+from frontend.transaction.lock_requests import checks_for_locks
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import Meter
 from frontend.transaction.remote_locks import Requester
@@ -317,6 +318,24 @@ class TransactionBlock:
             transaction.reads.ranges,
             transaction.dependencies,
         )
+
+    def confirm_new_locks(self, start: int) -> None:
+        """Confirm the locks after the first `start`, for work that cannot be retried later. Call this in a task.
+
+        The retry keeps these locks, so each causes at most one.
+
+        Raises:
+            LockConflict: A lock was refused, or its previous holder has committed since the snapshot.
+        """
+        transaction = self.current()
+        if (table := transaction.lock_manager) is None or table.ask_node is not None:
+            return  # A forked worker knows of no later commit, and leaves this to the node.
+        table.confirm(transaction)
+        snapshot = transaction.snapshot
+        if transaction.takes_locks and snapshot != self._view.snapshot:
+            checks = checks_for_locks(transaction, start)
+            if checks and self._services.backend.journal.predict_conflict(0, snapshot, {}, checks, (), {}) is not None:
+                raise MustRetry
 
     def forget_unused_transaction(self) -> bool:
         """Forget a transaction that was begun only to parse or plan, so that the next can choose its own snapshot.
