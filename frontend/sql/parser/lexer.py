@@ -98,8 +98,8 @@ class Boreal(Postgres):
         """The raw tokenizer, under the name that sqlglot's `Dialect` looks up."""
 
 
-_RAW_TOKENIZER = _RawTokenizer(dialect=Boreal)
-_RAW_TOKENIZER_WITH_DOLLAR_QUOTES = _RawTokenizerWithDollarQuotes(dialect=Boreal)
+_IDLE_TOKENIZERS = {kind: kind(dialect=Boreal) for kind in (_RawTokenizer, _RawTokenizerWithDollarQuotes)}
+"""A tokenizer has state, and its user may be preempted by another session. It is therefore removed while in use."""
 
 _NUMBER = re.compile(
     r"0[xX](?:_?[0-9A-Fa-f])+|0[oO](?:_?[0-7])+|0[bB](?:_?[01])+"
@@ -175,12 +175,14 @@ def _tokenize(text: str) -> Tokens:
         masked = _MASKED.sub(lambda match: "_" if match[0] > "\x7f" else "\x7f", text)
     if _EXPONENT.search(masked):
         masked = _EXPONENT.sub("0f", masked)
-    tokenizer: sqlglot_tokens.Tokenizer = _RAW_TOKENIZER
+    kind = _RawTokenizer
     if "$" in text and _DOLLAR_QUOTE.search(text):
-        tokenizer = _RAW_TOKENIZER_WITH_DOLLAR_QUOTES
+        kind = _RawTokenizerWithDollarQuotes
         masked = _NO_DOLLAR_QUOTE.sub("_", masked)  # sqlglot would search for a tag after a parameter's $
     failure = None
+    tokenizer = _IDLE_TOKENIZERS.pop(kind, None) or kind(dialect=Boreal)
     spans, is_whole = _raw_token_spans(tokenizer, masked)
+    _IDLE_TOKENIZERS[kind] = tokenizer
     if not is_whole:
         failure = _unterminated(text, spans[-1][1] if spans else 0)
     else:
