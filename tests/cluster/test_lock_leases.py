@@ -16,6 +16,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from deploy.monitoring.status import fetch_status
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from tests.cluster import test_region_locks as without_leases
 from tests.cluster.test_region_locks import PLACEMENTS, REGIONS, Connection, Sessions
@@ -75,6 +76,8 @@ class Leased(Sessions):
 @pytest.fixture
 def leased(nodes: list[Server]) -> Iterator[Leased]:
     nodes[:] = manager_first(nodes)
+    if fetch_status(f"http://127.0.0.1:{nodes[1].http_port}").leader:  # Tests stop that node, and expect no election.
+        nodes[1:] = nodes[2], nodes[1]
     with ExitStack() as stack:
         yield Leased(nodes, stack)
 

@@ -47,6 +47,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 Connection = psycopg.Connection[tuple[object, ...]]
 COUNT = 3
+CONNECTIONS_MAX = 36
+"""Leaves room for sessions whose end a busy process has not noticed yet."""
 
 
 def eventually(condition: Callable[[], object]) -> None:
@@ -67,12 +69,16 @@ def number_of(connection: Connection) -> int:
 def sessions(node: Server, count: int = COUNT, **options: object) -> Iterator[list[Connection]]:
     """Yield one session in each process, the main one's first."""
     found: dict[int, Connection] = {}
+    attempts = itertools.count(1)
     with ExitStack() as stack:
         with ExitStack() as spares:  # the sessions of an earlier test may still be closing
             while len(found) < count:
                 connection = node.connect(**options)
                 (spares if number_of(connection) in found else stack).callback(connection.close)
                 found.setdefault(number_of(connection), connection)
+                if not next(attempts) % (CONNECTIONS_MAX // 2):  # a worker that is late takes no clients
+                    spares.close()
+                    time.sleep(0.1)
         yield [found[number] for number in sorted(found)]
 
 
@@ -109,7 +115,7 @@ def kill_workers(node: Server) -> None:
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
-    with Server(workers=str(COUNT), connections_max="12", audit_log="true") as started:
+    with Server(workers=str(COUNT), connections_max=str(CONNECTIONS_MAX), audit_log="true") as started:
         yield started
         assert "Traceback" not in started.log.read_text()
 
@@ -341,11 +347,12 @@ def test_metrics_status_and_audit_log(node: Server, each: list[Connection]) -> N
 def test_connections_max_counts_all_processes(node: Server) -> None:
     eventually(lambda: not metric(node, "boreal_sessions"))
     with ExitStack() as stack:
-        opened = [stack.enter_context(node.connect()) for _ in range(12)]
+        opened = [stack.enter_context(node.connect()) for _ in range(CONNECTIONS_MAX)]
         assert len(set(map(number_of, opened))) == COUNT
         for _ in range(COUNT):
             with pytest.raises(psycopg.OperationalError, match="too many clients"):
                 node.connect()
+    eventually(lambda: not metric(node, "boreal_sessions"))
 
 
 # ── failures, starts and stops ────────────────────────────────────────────────────────────────────────────────────────
