@@ -292,6 +292,19 @@ def test_a_node_with_the_switch_off_makes_every_statement_ask(without: int) -> N
             assert round_trips(nodes[1]) == before + 20
 
 
+@soak
+@pytest.mark.parametrize("condition", ["id = %s", "id BETWEEN %s AND 1"], ids=["inline", "short"])
+def test_a_write_that_is_forked_before_it_asks_for_a_task(condition: str) -> None:
+    with region(2, module="tests.early_forks") as nodes, nodes[1].connect() as session:
+        session.execute("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0)")
+        for _ in range(10):
+            with session.transaction():
+                for _ in range(2):
+                    assert session.execute(f"UPDATE t SET v = v + 1 WHERE {condition}", (1,), prepare=True).rowcount
+        assert session.execute("SELECT v FROM t").fetchall() == [(20,)]
+        assert "Traceback" not in nodes[1].log.read_text()
+
+
 # ── failures ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 

@@ -285,7 +285,7 @@ class Session(Client):
             has_waited: The clock of statement_timeout is already running.
         """
         if self.replies.worker_side is not None:
-            self.replies.worker_side.finish(end)
+            self.replies.worker_side.finish(MustRetry() if isinstance(end, MustWait) else end)
         self.meter.stop()
         if (worker := offloaded_to(end)) is not None:
             self.state_changed_us = postgres_now()

@@ -469,8 +469,8 @@ class Runner:
                 locks.
         """
         transaction = state.transaction
-        if transaction.has_remote_locks and planned.writes:
-            raise TimeSliceExceeded
+        if transaction.has_remote_locks and planned.writes:  # A forked worker must not return to the message handlers.
+            raise TimeSliceExceeded if self.session.replies.worker_side is None else MustRetry
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
         meter = transaction.meter
