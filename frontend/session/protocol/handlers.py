@@ -297,7 +297,7 @@ class Session(Client):
             has_waited: The clock of statement_timeout is already running.
         """
         if self.replies.worker_side is not None:
-            self.replies.worker_side.finish(end)
+            self.replies.worker_side.finish(MustRetry() if isinstance(end, MustWait) else end)
         self.meter.stop()
         if (worker := offloaded_to(end)) is not None:
             self.state_changed_us = postgres_now()
@@ -350,10 +350,10 @@ class Session(Client):
                 raise MustWait
             rows = runner.run_inline(planned, runner.state.parameters)
             reply = self._answer(planned, rows, formats, described=described, before=before)
+            runner.retry.release_unneeded()  # It reads rows, which a stateless gateway may have to wait for.
         except BaseException as end:
             self._continue_as_task(statement, end, commits=commits, has_waited=True)
             return
-        runner.retry.release_unneeded()
         self.meter.stop()
         if self.block.state.in_block:
             self._send_whole(reply)
