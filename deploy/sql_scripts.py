@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 _TOKEN = re.compile(
     r"""--[^\n]* | /\* | [();]
-    | [eE]'(?:[^'\\]|\\.|'')*+' | '[^']*' | "[^"]*" | (?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?P=tag)
+    | [eE]'(?>[^'\\]|\\.|'')*+' | '[^']*' | "[^"]*" | (?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?P=tag)
     | (?P<unclosed>[eE]?' | " | \$(?:[^\W\d]\w*)?\$)
     | \w[\w$]*""",
     re.VERBOSE | re.DOTALL,

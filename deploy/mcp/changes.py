@@ -20,7 +20,7 @@ UNDO_STATEMENTS_MAX = 300_000
 CHANGES_MAX = 200_000
 """How many of the latest matching changes `history` groups into transactions."""
 
-_FIRST_WORD = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+_FIRST_WORD = re.compile(r"(?>\s|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 _TRANSACTION_WORDS = ("abort", "begin", "commit", "end", "rollback", "start")
 # A cast to a domain, or to a type that may contain one, would run its owner's functions as the agent's role.
 _KEY_COLUMNS = """

@@ -21,7 +21,7 @@ PARAMETERS_MAX = 65535
 BATCH_STATEMENTS_MAX, BATCH_PARAMETERS_MAX = 10_000, 200_000
 """Limits on one transaction, whose messages are built without letting other sessions run."""
 
-_BLANK = r"(?:[\s;]+|--[^\n]*|/\*.*?\*/)*+"
+_BLANK = r"(?>[\s;]+|--[^\n]*|/\*.*?\*/)*+"
 _ENDS_TRANSACTION = re.compile(
     rf"{_BLANK}(?:commit|end|abort|rollback(?!{_BLANK}(?:work|transaction)?{_BLANK}to\b))\b", re.DOTALL | re.IGNORECASE
 )

@@ -35,7 +35,7 @@ SAFE_DIGIT_COUNTS = {oids.INT2: 4, oids.INT4: 9, oids.INT8: 18}
 _CACHE_SIZE_MAX = 10_000
 """The size above which a column's cache of distinct values is cleared."""
 
-_PLAIN_NUMBERS = re.compile(r"[0-9]{1,30}+(?:\.[0-9]{1,30}+)?(?: [0-9]{1,30}+(?:\.[0-9]{1,30}+)?)*+")
+_PLAIN_NUMBERS = re.compile(r"[0-9]{1,30}+(?:\.[0-9]{1,30}+)?(?> [0-9]{1,30}+(?:\.[0-9]{1,30}+)?)*+")
 
 _CACHED_ON_READ = frozenset(
     {oids.BOOL, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ}

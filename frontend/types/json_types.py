@@ -365,7 +365,7 @@ def _compare(left: Any, right: Any) -> int:
 
 _ENDS_IN_ZERO = re.compile(r"\.[0-9]*0(?![0-9])")
 _COMPARED_START = 256
-_STRING_TOKEN = re.compile(r'("[^"\\]*+(?:\\.[^"\\]*+)*+")')
+_STRING_TOKEN = re.compile(r'("[^"\\]*+(?>\\.[^"\\]*+)*+")')
 
 
 def jsonb_equality_key(text: str) -> str:

@@ -55,11 +55,11 @@ _BEGINNING = re.compile(r"\bVALUES\s*(?=\()", re.IGNORECASE)
 # The optional groups are not possessive, because Python 3.11.2 would keep the part of one that has failed to match.
 _VALUE = re.compile(
     r"""(['0-9$\-nNtTfFeEdD](?:(?<=[0-9])(?<![\w$.].)[0-9]*+(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?(?![\w$.])|"""
-    r"""(?<=')[^']*+(?:''[^']*+)*+'|(?<=[(,\s]-)[0-9]++(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?(?=\s*[,)])|"""
+    r"""(?<=')[^']*+(?>''[^']*+)*+'|(?<=[(,\s]-)[0-9]++(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?(?=\s*[,)])|"""
     r"""(?<![\w$.].)(?:(?<=\$)[1-9][0-9]{0,8}+|(?<=[nN])[uU][lL][lL]|(?<=[tT])[rR][uU][eE]|"""
-    r"""(?<=[fF])[aA][lL][sS][eE]|(?<=[dD])[eE][fF][aA][uU][lL][tT]|(?<=[eE])'(?:[^'\\]|\\.|'')*+')(?![\w$.])))"""
+    r"""(?<=[fF])[aA][lL][sS][eE]|(?<=[dD])[eE][fF][aA][uU][lL][tT]|(?<=[eE])'(?>[^'\\]|\\.|'')*+')(?![\w$.])))"""
     r"""((?:::(?ai:double precision|character varying|bit varying|(?:timestamp|time) with(?:out)? time zone|"""
-    r"""[a-z_][a-z0-9_.]*+)(?:\([0-9, ]*+\))?(?:\[\])*+)?)""",
+    r"""[a-z_][a-z0-9_.]*+)(?:\([0-9, ]*+\))?(?>\[\])*+)?)""",
     re.DOTALL,
 )
 _PUNCTUATION = re.compile(r"([(),])")

@@ -73,8 +73,8 @@ typmod (char, bit) or is a domain, whose check must not run before there is a ro
 key, which is better than having it planned for each set of values.
 """
 _LIST = re.compile(
-    rf"\b[iI][nN]\s*\(\s*(?P<items>(?P<item>\0[ils](?:::(?i:{_LIST_CASTS}))?)(?:,\s*(?P=item))++"
-    r"|-?(?P<signed>\0[il])(?:,\s*-?(?P=signed))++)\s*\)"
+    rf"\b[iI][nN]\s*\(\s*(?P<items>(?P<item>\0[ils](?:::(?i:{_LIST_CASTS}))?)(?>,\s*(?P=item))++"
+    r"|-?(?P<signed>\0[il])(?>,\s*-?(?P=signed))++)\s*\)"
 )
 
 _split = _LITERALS.split

@@ -17,8 +17,8 @@ _SECRETS = ("password", "secret", "token", "webhook", "crypt", "hmac", "digest")
 _MARK = re.compile(r"\0.")
 _EXECUTE = re.compile(r"\bexecute\s++[^\s(]++\s*+\(", re.IGNORECASE)
 _TOKEN = re.compile(
-    r"""(?P<blank>(?:\s|--[^\n\r]*+)++)|(?P<comment>/\*)"""
-    r"""|(?P<literal>[eE]'(?:[^'\\]++|\\.|''|'[^\S\n\r]*+[\n\r]\s*+')*+'?|'[^']*+'?|[0-9][\w.]*+)"""
+    r"""(?P<blank>(?>\s|--[^\n\r]*+)++)|(?P<comment>/\*)"""
+    r"""|(?P<literal>[eE]'(?>[^'\\]++|\\.|''|'[^\S\n\r]*+[\n\r]\s*+')*+'?|'[^']*+'?|[0-9][\w.]*+)"""
     r"""|(?P<dollar>\$(?![0-9])\w*+\$)|"[^"]*+"?|\$?\w[\w$]*+|.""",
     re.DOTALL,
 )

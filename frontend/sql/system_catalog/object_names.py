@@ -26,7 +26,7 @@ from frontend.types.registry import format_type, is_known_type, type_by_name
 from storage.catalog.objects import CompositeType, Relation, Role, Schema
 from storage.encoding.ascii_case import lower_ascii
 
-_NAME_PART = re.compile(r'\s*+(?:"((?:[^"]++|"")++)"|([^\s."][^\s.]*+))\s*+(\.|\Z)')
+_NAME_PART = re.compile(r'\s*+(?:"((?>[^"]++|"")++)"|([^\s."][^\s.]*+))\s*+(\.|\Z)')
 
 
 def split_name(text: str) -> list[str]:

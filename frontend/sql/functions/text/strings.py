@@ -337,7 +337,7 @@ def quote_any_nullable(context: Context, value: Any, *, argument_types: tuple[in
     return "NULL" if value is None else quote_literal(cast_to_text(value, argument_types[0], context))
 
 
-_QUOTED_IDENTIFIER = re.compile(r'"((?:[^"]++|"")*+)"')
+_QUOTED_IDENTIFIER = re.compile(r'"((?>[^"]++|"")*+)"')
 _PLAIN_IDENTIFIER = re.compile(r"[a-zA-Z_\u0080-\U0010ffff][a-zA-Z0-9_$\u0080-\U0010ffff]*")
 
 
