@@ -64,7 +64,8 @@ class ColumnReference(_Reference, frozen=True, tag="column"):
     Attributes:
         oid, number: The relation or composite type, and the attribute number. Both are 0 for a whole row.
         item: The position of the FROM item that has the column, or 0 if the column belongs to none.
-        is_step: The name is that of the field in a target such as `SET column.field = …`.
+        is_step: The name is that of a field in a target such as `SET column.field = …`. The references of one target
+            are in the order of its fields.
     """
 
     oid: int

@@ -239,3 +239,10 @@ def test_long_values_list_can_be_run_by_execute(sides: Sides) -> None:
         wire.prepare(b"rows", f"insert into filled values {rows} returning a".encode())
         answers.append(shown(wire.exec_(f"execute rows {tuple(range(150))}".encode())))
     assert answers[0] == answers[1]
+
+
+def test_create_table_as_executes_the_statement_and_not_its_template(boreal: Server) -> None:
+    with boreal.connect() as connection:
+        connection.pgconn.prepare(b"listed", f"select g from generate_series(7, 9) g where g in {items()}".encode())
+        connection.execute("create temp table made as execute listed(1, 2, 3, 4, 5, 6, 7, 8)")
+        assert connection.execute("select * from made order by 1").fetchall() == [(7,), (8,)]

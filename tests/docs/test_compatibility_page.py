@@ -45,9 +45,6 @@ REFUSED: dict[str, list[str]] = {
         "CREATE UNIQUE INDEX ON page_u (a) WHERE a > 2; "
         "PREPARE page_q AS INSERT INTO page_u VALUES (1) ON CONFLICT (a) WHERE a > $1 DO NOTHING",
     ],
-    "A volatile subscript before a field in an assignment, as in `SET a[nextval(…)].f = 1`": [
-        "CREATE TYPE page_i AS (x int); CREATE TABLE page_n (a page_i[]); UPDATE page_n SET a[random() * 2].x = 1",
-    ],
     "Changing the type of a composite type's attribute that a stored expression references": [
         "CREATE TYPE page_c AS (x int); CREATE DOMAIN page_d AS page_c CHECK ((VALUE).x > 0); "
         "ALTER TYPE page_c ALTER ATTRIBUTE x TYPE text"

@@ -454,10 +454,12 @@ def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps
         raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
     if isinstance(node, ast.CreateTable) and isinstance(node.query, ast.Execute):
         prepared = client.statements.find(node.query.name)
-        if not isinstance(prepared.node, ast.Select) or prepared.node.into is not None:
+        query = client.statements.syntax_tree(prepared)
+        if not isinstance(query, ast.Select) or query.into is not None:
             raise SqlError("42809", "prepared statement is not a SELECT")
+        client.statements.plan(prepared)  # It fails if the result columns have changed.
         arguments = Arguments(_values(client, prepared, node.query), prepared.parameters)
-        node = msgspec.structs.replace(node, query=prepared.node)
+        node = msgspec.structs.replace(node, query=query)
     if client.block.statement.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
         transaction.buffer.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)

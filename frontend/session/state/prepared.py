@@ -203,6 +203,12 @@ class Statements:
             ):
                 raise
 
+    def syntax_tree(self, statement: PreparedStatement) -> ast.Statement | None:
+        """Return a statement's syntax tree, which is parsed again if its `node` is only a placeholder."""
+        if statement.node is _TEMPLATE or statement.node is LONG:
+            return self._planner.parse(statement.sql)[0].statement
+        return statement.node
+
     def has_plan(self, statement: PreparedStatement) -> bool:
         """Check whether the statement has a valid plan, so that using it requires no slow work."""
         return statement.planned is not None and statement.validity == self._context.scope()

@@ -17,11 +17,9 @@ from frontend.sql.binder.expressions import (
     bind,
     bind_elements,
     bind_hstore_index,
-    bind_index,
+    bind_indexes,
     bind_jsonb_index,
     field_at,
-    select_field,
-    subscripted,
 )
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query, StatementBinding, reference
@@ -210,14 +208,21 @@ def _indexes(written: ast.InsertColumn) -> list[ast.Index]:
     return [step for step in written.steps if isinstance(step, ast.Index)]
 
 
-def _current_part(query: Query, whole: logical.Expression, written: ast.InsertColumn) -> logical.Expression:
-    """Bind the field or element of `whole` inside which a statement assigns a smaller part."""
-    if not (indexes := _indexes(written)):
-        return select_field(query, whole, str(written.steps[0]), written.position)
-    part = subscripted(query, whole, indexes)
-    if isinstance(part, logical.Subscript) and is_volatile(part.subscripts):  # They would be evaluated twice.
-        raise unsupported("a volatile subscript before a field in an assignment", position=written.position)
-    return part
+def _old_part(
+    binding: StatementBinding, column: Column, whole: logical.Expression, written: ast.InsertColumn
+) -> logical.Expression | None:
+    """Return the field or element of `whole` inside which a smaller part is assigned, or None if there is none."""
+    if _indexes(written):
+        type_oid, typmod = part_type(binding, column, written)
+        is_row = not binding.types.subscripted(column.type) and binding.types.fields(column.type) is not None
+        return None if is_row else logical.CaseValue(type=type_oid, typmod=typmod, slot=logical.OLD_ELEMENT)
+    fields = enumerate(binding.types.fields(column.type) or ())
+    return next((_old_field(whole, place, field) for place, field in fields if field.name == written.steps[0]), None)
+
+
+def _old_field(whole: logical.Expression, place: int, field: logical.Column) -> logical.Expression:
+    """Return a field that an assignment keeps, without repeating what earlier assignments have put in the others."""
+    return whole.fields[place] if isinstance(whole, logical.RowConstructor) else field_at(whole, place, field, 0)
 
 
 def assign_part(
@@ -235,13 +240,17 @@ def assign_part(
     binding = query.binding
     types = binding.types
     position = written.position
-    written, rest = _split(written)
-    indexes = _indexes(written)
     whole = before
     while isinstance(whole, logical.Cast) and whole.path.method == "domain":
         whole = whole.operand  # check the domain only after all parts are assigned
-    if rest is not None:
-        part = _current_part(query, whole, written)
+    if isinstance(written.steps[0], str) and not isinstance(whole, logical.RowConstructor) and is_volatile(whole):
+        # CASE evaluates the row once for all the fields that are kept.
+        row = assign_part(query, column, written, value, logical.CaseValue(type=whole.type))
+        never = logical.Constant(type=oids.BOOL, value=False), logical.Constant(type=row.type, value=None)
+        return logical.CaseExpression(type=row.type, operand=whole, branches=(never,), otherwise=row)
+    written, rest = _split(written)
+    indexes = _indexes(written)
+    if rest is not None and (part := _old_part(binding, column, whole, written)) is not None:
         name = column.name if indexes else str(written.steps[0])
         inner = msgspec.structs.replace(column, name=name, type=part.type, typmod=part.typmod)
         value = assign_part(query, inner, rest, value, part)
@@ -280,7 +289,7 @@ def assign_part(
         type=base,
         typmod=column.typmod,
         operand=whole,
-        subscripts=tuple([bind_index(query, index, is_slice) for index in indexes]),
+        subscripts=bind_indexes(query, indexes, is_slice),
         slice=is_slice,
         value=converted,
         position=written.position,
@@ -317,7 +326,7 @@ def _assign_field(
     parts = [
         assign(binding, value, name, field.type, field.typmod)
         if field.name == name
-        else field_at(whole, place, field, written.position)
+        else _old_field(whole, place, field)
         for place, field in enumerate(fields)
     ]
     base = types.base(column.type)[0]

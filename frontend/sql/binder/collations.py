@@ -158,6 +158,8 @@ def collator_for(binding: StatementBinding, operands: Sequence[logical.Expressio
     if isinstance(first, logical.Cast) and first.type == oids.RECORD:
         first = first.operand
     shape = binding.types.shape_of(first, binding.shapes)
+    if first.type == oids.RECORDARRAY and isinstance(first, logical.ColumnRef):
+        shape = binding.shapes.get(first.id)
     if isinstance(first, logical.RowConstructor) and first.type == oids.RECORD:
         fields = tuple([collator_for(binding, [field]) for field in first.fields])
         return row_collator(binding.catalog.database.locale, fields)

@@ -10,7 +10,7 @@ definition therefore means the same as the bound one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import count
 from typing import Any, TypeVar
@@ -179,6 +179,7 @@ class _Renaming:
         for node in self.nodes:
             self.by_position.setdefault(node.position, []).append(node)
         self.whole_rows: list[ast.ColumnReference] = []
+        self.fields_left: dict[int, Iterator[int]] = {}  # by an assignment's position: the steps still to be renamed
         # The name by which the text refers to each FROM item and target.
         self.ranges: list[tuple[Any, str]] = [(node, name) for node in self.nodes if (name := range_name(node))]
 
@@ -253,7 +254,9 @@ class _Renaming:
                 added = ast.Constant("null", position=ADDED_FIELD)
                 row.elements, row.explicit = [elements.get(number, added) for number, _ in now[0]], True
             case ColumnReference(is_step=True):
-                self.at(position, ast.InsertColumn).steps[0] = now[1]
+                steps = self.at(position, ast.InsertColumn).steps
+                fields = (place for place, step in enumerate(steps) if isinstance(step, str))
+                steps[next(self.fields_left.setdefault(position, fields))] = now[1]
             case ColumnReference():
                 node = self.at(position, _COLUMN_NODES)
                 if isinstance(node, ast.ColumnReference):

@@ -479,11 +479,7 @@ def _array_of(query: Query, member: int, position: int) -> int:
 @binds(ast.Subscript)
 def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
     """Bind a subscript: an array element, an array slice, or a member of jsonb or hstore."""
-    return subscripted(query, bind(query, node.operand), node.indexes)
-
-
-def subscripted(query: Query, operand: logical.Expression, indexes: Sequence[ast.Index]) -> logical.Expression:
-    """Apply subscripts to a bound value."""
+    operand, indexes = bind(query, node.operand), node.indexes
     binding = query.binding
     types = binding.types
     if operand.type == oids.JSONB:
@@ -504,11 +500,8 @@ def subscripted(query: Query, operand: logical.Expression, indexes: Sequence[ast
             f"cannot subscript type {types.name(operand.type)} because it does not support subscripting",
             position=operand.position,
         )
-    if len(indexes) > DIMENSIONS_MAX:
-        count = f"number of array dimensions ({len(indexes)}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
-        raise SqlError("54000", count)
     is_slice = any(index.slice for index in indexes)
-    subscripts = tuple([bind_index(query, index, is_slice) for index in indexes])
+    subscripts = bind_indexes(query, indexes, is_slice)
     if is_trigger_arguments(query.binding, operand):
         subscripts = tuple([(shifted(query, lower, 1), shifted(query, upper, 1)) for lower, upper in subscripts])
     return logical.Subscript(
@@ -527,7 +520,17 @@ def shifted(query: Query, subscript: logical.Expression | None, distance: int) -
     return subscript and call_by_name(query.binding, "int4pl", (oids.INT4, oids.INT4), [subscript, added])
 
 
-def bind_index(
+def bind_indexes(
+    query: Query, indexes: Sequence[ast.Index], is_slice: bool
+) -> tuple[tuple[logical.Expression | None, logical.Expression | None], ...]:
+    """Bind the subscripts of an array. Raise 54000 if no array has as many dimensions."""
+    if len(indexes) > DIMENSIONS_MAX:
+        count = f"number of array dimensions ({len(indexes)}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
+        raise SqlError("54000", count)
+    return tuple([_bind_index(query, index, is_slice) for index in indexes])
+
+
+def _bind_index(
     query: Query, index: ast.Index, is_slice: bool
 ) -> tuple[logical.Expression | None, logical.Expression | None]:
     """Bind one array subscript and return (lower, upper). In a slice, a plain [n] means [1:n]."""

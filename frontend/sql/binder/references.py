@@ -295,6 +295,15 @@ class Recording(StatementBinding):
             encoded = row_encoder((value_column(self.catalog, type_oid),))([value])
             yield ValueReference(position, type_oid, encoded.hex())
 
+    def _steps(self, target: ast.InsertColumn, type_oid: int) -> Iterator[Reference]:
+        """Yield a reference for each field in the path of an assignment to a column of this type."""
+        for name in [step for step in target.steps if isinstance(step, str)]:
+            owner = self._row_owner(self.types.subscripted(type_oid) or type_oid)
+            for field in attributes_of(owner):
+                if field.name == name and not field.dropped:
+                    yield from self._column(target.position, owner, name, is_step=True)
+                    type_oid = field.type
+
     def _targets(
         self, name: ast.RelationName, columns: Sequence[ast.InsertColumn], conflict: ast.OnConflict | None = None
     ) -> Iterator[Reference]:
@@ -304,12 +313,10 @@ class Recording(StatementBinding):
             yield from self._column(target.position, relation, target.name)
             for column in attributes_of(relation) if target.steps else ():
                 if column.name == target.name and not column.dropped:
-                    yield from self._column(
-                        target.position, self._row_owner(column.type), target.steps[0], is_step=True
-                    )
-        if conflict is not None and conflict.target is not None and isinstance(relation, Table):
+                    yield from self._steps(target, column.type)
+        if conflict is not None and conflict.target is not None:
             for element in conflict.target.elements:
                 yield from self._column(element.position, relation, element.name)
-            for constraint in relation.constraints:
-                if constraint.name == conflict.target.constraint:
+            for constraint in getattr(relation, "constraints", ()):
+                if relation is not None and constraint.name == conflict.target.constraint:
                     yield ConstraintReference(conflict.target.position, relation.oid, constraint.oid)

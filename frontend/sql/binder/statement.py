@@ -597,12 +597,14 @@ class Query:
         if isinstance(expression, logical.RowConstructor) and shape is not None:
             oids_of_fields = [derive(self.binding, field).oid for field in expression.fields]
             shape = tuple([replace(item, collation=oid) for item, oid in zip(shape, oids_of_fields, strict=True)])
+        elif expression.type == oids.RECORDARRAY and isinstance(expression, logical.ColumnRef):
+            shape = self.binding.shapes.get(expression.id)
         return inherit(self.binding, self.column(name, expression.type, expression.typmod, shape), [expression])
 
     def column(
         self, name: str, type_oid: int, typmod: int = -1, shape: tuple[logical.Column, ...] | None = None
     ) -> logical.Column:
-        """Create a column at this level. `shape` describes the fields of an anonymous record."""
+        """Create a column at this level. `shape` describes the fields of an anonymous record, or of an array's."""
         identifier = self.binding.new_id()
         self.binding.owners[identifier] = self
         if shape is not None:

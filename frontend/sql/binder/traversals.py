@@ -24,6 +24,7 @@ from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
+from frontend.types import oids
 
 
 def added_names(table: ast.CommonTable) -> list[str]:
@@ -73,30 +74,38 @@ def with_added_columns(
     earlier = dict(zip(added_names(table), map(reference, term.columns[len(names) :]), strict=is_step))
     for column in term.columns:
         binding.owners[column.id] = query
-    values: list[logical.Expression] = []
+    values: list[logical.Expression] = [*map(reference, own)]
+    columns = [query.new_column(*each) for each in zip(names, values, strict=True)]
     for clause in table.traversals:
-        known: dict[str, logical.Expression] = {
-            f"k{place}": reference(own[names.index(name)]) for place, name in enumerate(clause.columns)
-        }
-        keys = ", ".join(known)
-        if is_step:
-            known["previous"] = earlier[clause.path]
+        keys: dict[str, logical.Expression] = {name: reference(own[names.index(name)]) for name in clause.columns}
+        known: dict[str, logical.Expression] = {"previous": earlier[clause.path]} if is_step else {}
+        fields, labels = tuple(keys.values()), tuple(keys)
+        if clause.kind == "breadth":
+            depth = _bound(query, '(previous)."*DEPTH*" + 1' if is_step else "0::bigint", known)
+            fields, labels = (depth, *fields), ("*DEPTH*", *labels)
+        known["keys"] = path = _row(fields, labels)
+        shape = binding.shapes[query.new_column("", path).id]
         if clause.mark is not None:
+            for key in fields:
+                require_equality(binding, key.type, 0)
             known["marked"], known["unmarked"] = _mark_values(query, clause)
             known["mark"] = earlier.get(clause.mark, known["unmarked"])
             if is_step:
                 condition = _bound(query, "mark <> marked", known)
                 term = logical.Filter(columns=term.columns, input=term, condition=condition)
-            test = f"CASE WHEN ROW({keys}) = ANY (previous) THEN marked ELSE unmarked END"
+            test = "CASE WHEN keys = ANY (previous) THEN marked ELSE unmarked END"
             values.append(_bound(query, test, known) if is_step else known["unmarked"])
-        if clause.kind == "breadth":
-            text = f"ROW((previous).f1 + 1, {keys})" if is_step else f"ROW(0::bigint, {keys})"
-        else:
-            text = f"array_append(previous, ROW({keys}))" if is_step else f"ARRAY[ROW({keys})]"
-        values.append(_bound(query, text, known))
-    expressions = (*map(reference, own), *values)
-    columns = [query.new_column(*each) for each in zip((*names, *added_names(table)), expressions, strict=True)]
-    return logical.Project(columns=tuple(columns), input=term, expressions=expressions)
+            columns.append(query.new_column(clause.mark, values[-1]))
+        if clause.kind != "breadth":
+            path = _bound(query, "array_append(previous, keys)" if is_step else "ARRAY[keys]", known)
+        values.append(path)
+        columns.append(query.column(clause.path, path.type, shape=shape))  # The shape has the keys' collations.
+    return logical.Project(columns=tuple(columns), input=term, expressions=tuple(values))
+
+
+def _row(fields: tuple[logical.Expression, ...], names: tuple[str, ...]) -> logical.Expression:
+    typmods = tuple([field.typmod for field in fields])
+    return logical.RowConstructor(type=oids.RECORD, fields=fields, names=names, typmods=typmods)
 
 
 def _mark_values(query: Query, clause: ast.Traversal) -> list[logical.Expression]:

@@ -816,9 +816,13 @@ class Expressions:
             assign = geometry.with_element
         else:
             assign = array_assignment.assign_slice if expression.slice else array_assignment.assign_element
-        operand, value = self.code(expression.operand, scope), self.code(expression.value, scope)
+        operand, subscripts = self.code(expression.operand, scope), self._subscripts(expression, scope)
+        if walk.contains(expression.value, logical.CaseValue):
+            (operand, array), (subscripts, places) = [self._kept(Binding(each, True)) for each in (operand, subscripts)]
+            element = f"{self.module.bind(values.array_element, 'subscript')}({array.code}, {places.code}, 1)"
+            scope = {**scope, ("case", logical.OLD_ELEMENT): Binding(element, True)}
         name = self.module.bind(assign, "assign")
-        return Binding(f"{name}({operand}, {self._subscripts(expression, scope)}, {value})", True)
+        return Binding(f"{name}({operand}, {subscripts}, {self.code(expression.value, scope)})", True)
 
     # ── subqueries ─────────────────────────────────────────────────────────────────────────────────────────────────
 

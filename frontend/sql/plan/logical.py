@@ -290,11 +290,14 @@ class Subscript(Expression):
     slice: bool
 
 
+OLD_ELEMENT = -1
+
+
 @plan_node
 class SubscriptAssign(Expression):
     """An array with one element or slice replaced, for `UPDATE ... SET a[i] = v` and `INSERT INTO t (a[i])`.
 
-    A NULL array is treated as empty.
+    A NULL array is treated as empty. `value` can refer to the element that it replaces as `CaseValue` `OLD_ELEMENT`.
     """
 
     operand: Expression

@@ -14,7 +14,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.assignments import assign_part
 from frontend.sql.binder.coercion import coerce, coerce_to, unknown_to_text
 from frontend.sql.binder.collations import derive, field_collations
-from frontend.sql.binder.expressions import bind_index, field_at
+from frontend.sql.binder.expressions import field_at
 from frontend.sql.binder.types import Types
 from frontend.sql.binder.variables import fields_of, find_field, parameter_value
 from frontend.sql.parser import ast
@@ -152,12 +152,10 @@ def _with_part(
     if isinstance(step, list):
         is_slice, element = any(index.slice for index in step), types.subscripted(whole.type)
         element = oids.TEXT if form_of(whole.type) == HSTORE else element
-        part = logical.Subscript(
+        part = logical.CaseValue(
             type=types.base(whole.type)[0] if is_slice or not element else element,
             typmod=whole.typmod,
-            operand=whole,
-            subscripts=tuple([bind_index(query, index, is_slice) for index in step]) if steps[1:] else (),
-            slice=is_slice,
+            slot=logical.OLD_ELEMENT,
         )
         changed = _with_part(query, name, part, steps[1:], value)
         return assign_part(query, column, ast.InsertColumn(name, list(step)), changed, whole)

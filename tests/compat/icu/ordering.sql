@@ -78,3 +78,6 @@ SELECT '$' COLLATE "en-x-icu" ~ '[[:punct:]]', '٣' COLLATE "en-x-icu" ~ '\d', '
 CREATE TABLE users(email text);
 CREATE UNIQUE INDEX ON users(lower(email));
 INSERT INTO users VALUES ('jürgen@example.com'), ('JÜRGEN@example.com');
+-- SEARCH orders by the collations of its columns.
+WITH RECURSIVE r(n) AS (SELECT unnest('{a,B}'::text[]) COLLATE "C" UNION ALL SELECT n || 'x' FROM r WHERE length(n) < 2) SEARCH DEPTH FIRST BY n SET seq SELECT n FROM r ORDER BY seq;
+WITH RECURSIVE r(n) AS (SELECT unnest('{a,B}'::text[]) COLLATE "C" UNION ALL SELECT n || 'x' FROM r WHERE length(n) < 2) SEARCH DEPTH FIRST BY n SET seq SELECT n, rank() OVER (ORDER BY seq) FROM (SELECT n, seq FROM r) s ORDER BY seq DESC;

@@ -16,6 +16,8 @@ WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) CYCLE n SET closed U
 WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE cardinality(path) < 3 AND NOT closed) CYCLE n SET closed USING path SELECT * FROM r JOIN edge ON f = n ORDER BY path, t;
 WITH RECURSIVE r(n) AS (VALUES (1), (2) UNION ALL SELECT generate_series(n + 1, 3) FROM r) SEARCH DEPTH FIRST BY n SET seq SELECT * FROM r ORDER BY seq;
 SELECT f, t, (WITH RECURSIVE r(n) AS (SELECT o.t UNION ALL SELECT e.t FROM edge e, r WHERE e.f = n) CYCLE n SET closed USING path SELECT count(*) FROM r) FROM edge o ORDER BY 1, 2;
+-- The fields of a path have the names of its columns.
+WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) SEARCH BREADTH FIRST BY n SET seq CYCLE n SET closed USING path SELECT to_json(seq), to_json(path) FROM r;
 -- Stored definitions.
 CREATE VIEW walks AS WITH RECURSIVE r AS (SELECT * FROM edge WHERE f = 1 UNION ALL SELECT e.* FROM edge e, r WHERE e.f = r.t) SEARCH DEPTH FIRST BY t SET seq CYCLE t SET closed TO 'Y' DEFAULT 'N' USING path SELECT f, t, closed, path::text FROM r;
 SELECT * FROM walks ORDER BY path;
@@ -35,3 +37,4 @@ WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) CYCLE n SET path USI
 WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) CYCLE n SET closed TO true DEFAULT 5 USING path SELECT * FROM r;
 WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) CYCLE n SET closed TO point '1,1' DEFAULT point '0,0' USING path SELECT * FROM r;
 WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM (SELECT n FROM r) s) CYCLE n SET closed USING path SELECT * FROM r;
+WITH RECURSIVE r(n) AS (SELECT json '1' UNION ALL SELECT n FROM r) CYCLE n SET closed USING path SELECT * FROM r;

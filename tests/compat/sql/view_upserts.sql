@@ -21,6 +21,7 @@ INSERT INTO above VALUES (2, 3) ON CONFLICT ON CONSTRAINT stock_pkey DO NOTHING;
 CREATE FUNCTION put(a int, b int) RETURNS int LANGUAGE sql BEGIN ATOMIC INSERT INTO above VALUES (a, b) ON CONFLICT (k) DO UPDATE SET n = above.n + excluded.n RETURNING n; END;
 SELECT put(2, 1);
 ALTER VIEW above RENAME n TO m;
+ALTER VIEW above RENAME k TO n;
 SELECT put(2, 1);
 SELECT * FROM stock ORDER BY id;
 -- Privileges on the view, privileges of its owner, and row-level security.

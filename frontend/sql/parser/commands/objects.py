@@ -135,7 +135,9 @@ def parse_create_schema(parser: Parser) -> ast.CreateSchema:
             raise SqlError("0A000", "CREATE SCHEMA IF NOT EXISTS cannot include schema elements", position=start)
         if parser.type == "create" and parser.ahead() not in SCHEMA_ELEMENTS:
             raise parser.error(parser.index + 1)
-        result.elements.append(parser.statement())
+        result.elements.append(element := parser.statement())
+        if isinstance(element, ast.CreateTable) and element.query is not None:
+            raise SqlError("42601", 'syntax error at or near "AS"', position=start)
     return result
 
 
