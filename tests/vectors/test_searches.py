@@ -294,6 +294,14 @@ def test_materialized_views_and_unusual_expressions(plain: Database) -> None:
     plain.check(f"SELECT id FROM item ORDER BY {{same(v)::vector(4) <-> {Q}}} LIMIT 5", is_indexed=False)
 
 
+@pytest.mark.parametrize("condition", ["id::checked >= 0", "ARRAY[id]::above[] IS NOT NULL"])
+def test_a_domain_check_that_needs_a_session_loses_no_rows(plain: Database, condition: str) -> None:
+    plain.run("CREATE DOMAIN checked AS int CHECK (VALUE > 900 OR current_setting('app.flag') = 'on')")
+    plain.run("CREATE DOMAIN above AS checked; SET app.flag = 'on'; ANALYZE item")
+    plain.run(f"CREATE INDEX ON item USING hnsw (v vector_l2_ops) WHERE {condition}")
+    plain.nearest(condition, is_indexed=False)
+
+
 def test_large_transactions_and_rewrites(db: Database) -> None:
     first = db.nearest()
     old = db.server.connect()

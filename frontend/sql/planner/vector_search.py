@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from typing import NamedTuple
 
 from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.lookup import CHECK_DOMAINS
 from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import plan_node, replace
@@ -22,7 +23,7 @@ from frontend.sql.planner.joins import JoinPlanner
 from frontend.sql.planner.limits import row_count
 from frontend.sql.planner.specialization import match_index_expressions
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Index, Table, is_temporary
+from storage.catalog.objects import Domain, Index, Table, is_temporary
 from storage.optimizations import ENABLED
 
 REQUEST_COST = 200.0
@@ -54,11 +55,21 @@ def is_installed() -> bool:
 
 
 def indexed_vector(table: Table, index: Index, catalog: Catalog) -> IndexedVector | None:
-    """Bind a vector index to attribute numbers. Return None if it calls a routine, which only a session can run."""
+    """Bind a vector index to attribute numbers. Return None if only a session can evaluate it."""
     bound = bound_parts(table, index, catalog)
-    if bound is None or any(call.signature.startswith(ROUTINE_PREFIX) for call in walk.find(bound, logical.Call)):
+    if bound is None or any(_needs_session(catalog, node) for node in walk.find(bound, (logical.Call, logical.Cast))):
         return None
     return IndexedVector(bound[0][0], bound[1])
+
+
+def _needs_session(catalog: Catalog, node: logical.Call | logical.Cast) -> bool:
+    """Check whether a node calls a routine or checks a domain, whose constraints need not be immutable."""
+    if isinstance(node, logical.Call):
+        return node.signature.startswith(ROUTINE_PREFIX) or node.signature.partition("(")[0] in CHECK_DOMAINS
+    made = catalog.user_type(node.type)
+    while isinstance(made, Domain) and not made.constraints:
+        made = catalog.user_type(made.type)
+    return isinstance(made, Domain)
 
 
 def _indexes_over(planner: JoinPlanner, scan: logical.Scan) -> Iterator[tuple[Index, IndexedVector]]:
