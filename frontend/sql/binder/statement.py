@@ -594,11 +594,12 @@ class Query:
     def new_column(self, name: str, expression: logical.Expression) -> logical.Column:
         """Create a column at this level for the value of an expression."""
         shape = self.binding.types.shape_of(expression, self.binding.shapes)
-        if isinstance(expression, logical.RowConstructor) and shape is not None:
+        if shape is None:
+            if expression.type == oids.RECORDARRAY and isinstance(expression, logical.ColumnRef):
+                shape = self.binding.shapes.get(expression.id)
+        elif isinstance(expression, logical.RowConstructor):
             oids_of_fields = [derive(self.binding, field).oid for field in expression.fields]
             shape = tuple([replace(item, collation=oid) for item, oid in zip(shape, oids_of_fields, strict=True)])
-        elif expression.type == oids.RECORDARRAY and isinstance(expression, logical.ColumnRef):
-            shape = self.binding.shapes.get(expression.id)
         return inherit(self.binding, self.column(name, expression.type, expression.typmod, shape), [expression])
 
     def column(
