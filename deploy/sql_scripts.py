@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
+_TAG = r"\$(?![0-9])(?>\w+|[^\0-\x7f])*+\$"
 _TOKEN = re.compile(
-    r"""--[^\n]* | /\* | [();]
-    | [eE]'(?>[^'\\]|\\.|'')*+' | '[^']*' | "[^"]*" | (?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?P=tag)
-    | (?P<unclosed>[eE]?' | " | \$(?:[^\W\d]\w*)?\$)
-    | \w[\w$]*""",
+    rf"""--[^\n\r]* | /\* | [();]
+    | [eE]'(?>[^'\\]|\\.|'(?>\s|--[^\n\r]*)*+')*+'(?!(?>\s|--[^\n\r]*)*+\Z)  # The next line may continue the string.
+    | '[^']*' | "[^"]*" | (?P<tag>{_TAG}).*?(?P=tag)
+    | (?P<unclosed>[eE]?' | " | {_TAG})
+    | (?:\w|[^\0-\x7f])(?>[\w$]+|[^\0-\x7f])*""",
     re.VERBOSE | re.DOTALL,
 )
 _COMMENT_TOKEN = re.compile(r"/\*|\*/")

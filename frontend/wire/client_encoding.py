@@ -46,18 +46,21 @@ CLIENT_ONLY = ("SJIS", "GBK", "UHC", "GB18030")
 """The encodings in which a client can take part of a character for a backslash, or the reverse."""
 
 _QUOTED = re.compile(
-    rb"""--[^\n\r]*+|/\*.*?(?:\*/|\Z)|"[^"]*+"?|(\$(?!\d)\w*+\$).*?(?:\1|\Z)"""
-    rb"""|[eE]'(?>[^'\\]++|''|\\[^'])*+(?P<escape>\\')?'?|'[^']*+'?|[\w\x80-\xff][\w$\x80-\xff]*+""",
+    rb"""--[^\n\r]*+|/\*.*?(?:\*/|(?P<nested>/\*)|\Z)|"[^"]*+"?|(?P<tag>\$(?!\d)[\w\x80-\xff]*+\$).*?(?:(?P=tag)|\Z)"""
+    rb"""|[eE]'(?>[^'\\]++|'(?>\s|--[^\n\r]*+)*+'|\\[^'])*+(?P<escape>\\')?'?"""
+    rb"""|'[^']*+'?|[\w\x80-\xff][\w$\x80-\xff]*+""",
     re.DOTALL,
 )
 _TOKENS_MAX = 500_000
-"""The scan cannot be preempted. A backslash before a quote is taken for an escape if it comes after more tokens."""
+"""The scan cannot be preempted. A backslash before a quote is taken for an escape if it comes after more tokens, or
+after a nested comment.
+"""
 
 
 def _refuse_escaped_quotes(sql: bytes) -> None:
     """Raise 22P06 if an escape string has a backslash before a quote, as backslash_quote = safe_encoding demands."""
     tokens = _QUOTED.finditer(sql, 0, sql.rindex(b"\\'") + 2)
-    if any(found["escape"] or count > _TOKENS_MAX for count, found in enumerate(tokens)):
+    if any(found["escape"] or found["nested"] or count > _TOKENS_MAX for count, found in enumerate(tokens)):
         hint = "Use '' to write quotes in strings. \\' is insecure in client-only encodings."
         raise SqlError("22P06", "unsafe use of \\' in a string literal", hint=hint)
 

@@ -107,7 +107,7 @@ _NUMBER = re.compile(
     re.ASCII,
 )
 _WORD_CHARACTERS = re.compile(r"[\w$\x80-\U0010ffff]*")
-_DOLLAR_QUOTE = re.compile(r"\$(?:[^\W\d][\w]*)?\$")
+_DOLLAR_QUOTE = re.compile(r"\$(?![0-9])(?>\w+|[^\0-\x7f])*+\$")
 _NO_DOLLAR_QUOTE = re.compile(r"(?<![\w$])\$(?![A-Za-z_$])")
 # Characters hidden from sqlglot, because Python, unlike PostgreSQL, treats them as white space, digits or controls.
 _MASKED = re.compile(r"[^\x00-\x7f]|[\x00-\x08\x0b\x0e-\x1f]")
@@ -116,11 +116,14 @@ _EXPONENT = re.compile(r"[0-9][eE](?=[0-9_]+[+-])")
 CONTINUATION = re.compile(r"[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:[ \t\n\r\f]+|--[^\n\r]*[\n\r])*")
 _ESCAPE = re.compile(r"''|\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|(.))", re.DOTALL)
 _STRING_PREFIX = re.compile(r"(?<![\w$\x80-\U0010ffff])(?:[bBxXeE]|[uU]&)\Z")
+_ESCAPED_PART = r"'(?>(?:[^'\\]+|''|\\.)*)'?"
 _QUOTED_OR_COMMENT = re.compile(
     r"""/\*|--[^\n\r]*|"[^"]*"?|'[^']*'?|(?<![\w$\x80-\U0010ffff])"""
-    r"""(?:[eE]'(?:[^'\\]+|''|\\.)*'?|(\$(?!\d)\w*\$).*?(?:\1|\Z))""",
+    rf"(?:(?P<escaped>[eE]{_ESCAPED_PART})|(?P<tag>{_DOLLAR_QUOTE.pattern}))",
     re.DOTALL,
 )
+_NEXT_ESCAPED_PART = re.compile(rf"(?>{CONTINUATION.pattern})({_ESCAPED_PART})", re.DOTALL)
+_QUOTE_AFTER_NEWLINE = re.compile(r"[\n\r][ \t\f]*+'")
 _COMMENT_MARK = re.compile(r"/\*|\*/")
 _CONTROL_ESCAPES = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 _UPPER_TO_LOWER = {upper: upper + 32 for upper in range(ord("A"), ord("Z") + 1)}
@@ -176,7 +179,9 @@ def tokenize(text: str) -> Tokens:
 
 
 def _tokenize(text: str) -> Tokens:
-    masked = _without_block_comments(text) if "*/*" in text else text
+    masked = text
+    if "*/*" in text or ("$" in text and not text.isascii()) or ("\\'" in text and _QUOTE_AFTER_NEWLINE.search(text)):
+        masked = _without_misread_parts(text)
     if not text.isascii() or _MASKED.search(text):
         masked = _MASKED.sub(lambda match: "_" if match[0] > "\x7f" else "\x7f", masked)
     if _EXPONENT.search(masked):
@@ -211,8 +216,12 @@ def comment_end(text: str, start: int) -> int | None:
     return None
 
 
-def _without_block_comments(text: str) -> str:
-    """Replace block comments with spaces. sqlglot miscounts their nesting at `/*/*` and `*/*`."""
+def _without_misread_parts(text: str) -> str:
+    """Return a text of the same length in which sqlglot finds the true end of each string and comment.
+
+    It miscounts nested comments at `/*/*` and `*/*`, and knows no escapes on the continuation lines of an E'' string.
+    Since it gets `_` for every non-ASCII character, it would also take `$é$` for the tag `$_$`.
+    """
     pieces, done, offset = list[str](), 0, 0
     while found := _QUOTED_OR_COMMENT.search(text, offset):
         start, offset = found.span()
@@ -220,6 +229,15 @@ def _without_block_comments(text: str) -> str:
             offset = comment_end(text, start) or len(text)
             pieces += text[done:start], " " * (offset - start)
             done = offset
+        elif tag := found["tag"]:
+            if (end := text.find(tag, offset)) < 0:
+                end = len(text)
+            pieces += text[done:offset], " " * (end - offset)
+            done, offset = end, end + len(tag)
+        elif found["escaped"]:
+            while part := _NEXT_ESCAPED_PART.match(text, offset):
+                pieces += text[done : part.start(1)], part[1].replace("\\\\", "  ").replace("\\'", "  ")
+                done = offset = part.end()
     return "".join([*pieces, text[done:]])
 
 

@@ -69,10 +69,8 @@ def to_standard(text: str, warn: Callable[[SqlError], None] | None, *, may_escap
             warn(SqlError("22P06", message, hint=_HINTS[kind], position=start + 1, severity="WARNING"))
         if is_ordinary:
             body = unescape(part[1], part.start() - 1).replace("'", "''")
-        else:  # The lexer ends a continuation line at the first single quote, even after a backslash.
-            body = _ESCAPE.sub(lambda found: "''" if found[0] == "\\'" else found[0], part[1])
-        pieces += text[done : part.start()], f"'{body}'".ljust(len(part[0]))
-        done = part.end()
+            pieces += text[done : part.start()], f"'{body}'".ljust(len(part[0]))
+            done = part.end()
     return "".join([*pieces, text[done:]])
 
 
