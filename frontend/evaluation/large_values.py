@@ -31,7 +31,7 @@ from __future__ import annotations
 import io
 import pickle
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, MappingView, Sequence
 from decimal import Decimal
 from functools import lru_cache, partial
 from types import FrameType
@@ -149,7 +149,7 @@ def call_costly(cost_bytes: int, function: Callable[..., Result], *arguments: An
     """Return `function(*arguments)`, from a process that can be killed if it would stall the event loop.
 
     The function must not change anything but the session's settings and random numbers. Its result must be picklable.
-    An iterator may be replaced by one over a list of its items.
+    An iterator or a dictionary view may be replaced by an iterator over a list of its items.
 
     Raises:
         BaseException: `Offloaded` and `ValueTooLarge`, as in `check_value_size`; `Interrupted` if the statement was
@@ -248,7 +248,7 @@ def _too_large(size_bytes: int) -> SqlError:
 
 def _pickled_result(function: Callable[..., Any], arguments: Sequence[Any]) -> bytes:
     result = function(*arguments)
-    is_iterator = isinstance(result, Iterator)
+    is_iterator = isinstance(result, Iterator | MappingView)
     items = tuple(result) if is_iterator else result
     if (size_bytes := value_bytes(items)) > _held_bytes_max:
         raise _too_large(size_bytes)

@@ -297,6 +297,12 @@ def test_a_call_in_a_worker_returns_its_result_or_its_error(node: WatchedNode) -
         raise psycopg.Rollback
 
 
+def test_a_call_in_a_worker_returns_the_pairs_of_an_hstore(node: WatchedNode) -> None:
+    node.session.execute("RESET ALL")
+    node.session.execute("CREATE TEMP TABLE pairs AS SELECT * FROM each(hstore('a', repeat('b', 2000000)))")
+    assert node.session.execute("SELECT key, length(value) FROM pairs").fetchall() == [("a", 2_000_000)]
+
+
 @pytest.mark.parametrize("kind", ["TABLE", "MATERIALIZED VIEW"])
 def test_a_stored_query_may_wait(node: WatchedNode, kind: str) -> None:
     assert node.run(f"CREATE {kind} slept AS SELECT pg_sleep(0.01)::text; DROP {kind} slept", 60_000) == ""
