@@ -58,7 +58,10 @@ TOTALS = (
 
 @dataclass(frozen=True)
 class Cell:
-    """The throughput of one workload on both servers, in transactions per second."""
+    """The throughput of one workload on both servers, in transactions per second.
+
+    `cpu_ratio` is PostgreSQL's CPU time per transaction divided by Boreal's.
+    """
 
     script: str
     protocol: str
@@ -67,6 +70,7 @@ class Cell:
     boreal_tps: float
     boreal_retried_percent: float
     boreal_failed: int
+    cpu_ratio: float
 
     @property
     def ratio(self) -> float:
@@ -138,12 +142,26 @@ def rate_of(output: str) -> float:
     return float(tps[1])
 
 
-def measure(target: Target, script: str, protocol: str, clients: int, seconds: int) -> tuple[float, float, int]:
-    """Run pgbench once and return (tps, percentage of transactions retried, number of failed transactions)."""
+class Run(NamedTuple):
+    """The result of one pgbench run. `cpu_us` is the CPU time of all server processes per transaction."""
+
+    tps: float
+    cpu_us: float
+    retried_percent: float
+    failed: int
+
+
+def measure(target: Target, script: str, protocol: str, clients: int, seconds: int, *, until_idle: bool = False) -> Run:
+    """Run pgbench once. With `until_idle`, also wait for the server's background work, and count its CPU time."""
+    processes = (target.process, *target.standby_processes)
+    before = sum(map(cpu_time_seconds, processes))
     output = pgbench(target, script, protocol, clients, seconds)
+    if until_idle:
+        wait_until_idle(target)
+    cpu_us = 1e6 * (sum(map(cpu_time_seconds, processes)) - before) / max(int(_PROCESSED.findall(output)[0]), 1)
     failed = _FAILED.search(output)
     retried = _RETRIED.search(output)
-    return rate_of(output), float(retried[2]) if retried else 0.0, int(failed[1]) if failed else 0
+    return Run(rate_of(output), cpu_us, float(retried[2]) if retried else 0.0, int(failed[1]) if failed else 0)
 
 
 def measure_workloads(
@@ -158,9 +176,9 @@ def measure_workloads(
     for script, protocol, clients in workloads:
         cells = []
         for _ in range(rounds):
-            reference, _, _ = measure(postgresql, script, protocol, clients, seconds)
-            ours, retried, failed = measure(boreal, script, protocol, clients, seconds)
-            cells.append(Cell(script, protocol, clients, reference, ours, retried, failed))
+            theirs, ours = (measure(target, script, protocol, clients, seconds) for target in (postgresql, boreal))
+            results = theirs.tps, ours.tps, ours.retried_percent, ours.failed, theirs.cpu_us / ours.cpu_us
+            cells.append(Cell(script, protocol, clients, *results))
         branches_agree = branches_agree and script != "simple-update"
         if script == "tpcb-like":
             check_totals(boreal, branches_agree)
@@ -209,13 +227,6 @@ def compare(arguments: argparse.Namespace) -> list[Cell]:
     worst = min(cells, key=lambda cell: cell.ratio)
     print(f"lowest ratio {worst.ratio:.2f} ({worst.script}, {worst.protocol}, {worst.clients} clients)")
     return cells
-
-
-class Run(NamedTuple):
-    """The result of one pgbench run: throughput, and the node's CPU time per transaction."""
-
-    tps: float
-    cpu_us: float
 
 
 @dataclass(frozen=True)
@@ -277,11 +288,7 @@ def _measure_builds(
     runs: dict[Target, list[Run]] = {old: [], new: []}
     for number in range(arguments.rounds):
         for target in (new, old) if number % 2 else (old, new):
-            cpu_seconds = cpu_time_seconds(target.process)
-            output = pgbench(target, script, protocol, clients, arguments.seconds)
-            wait_until_idle(target)
-            cpu_seconds = cpu_time_seconds(target.process) - cpu_seconds
-            runs[target].append(Run(rate_of(output), 1e6 * cpu_seconds / int(_PROCESSED.findall(output)[0])))
+            runs[target].append(measure(target, script, protocol, clients, arguments.seconds, until_idle=True))
 
     def medians(before: list[float], after: list[float]) -> tuple[float, float, float]:
         ratios = [ours / theirs for theirs, ours in zip(before, after, strict=True)]

@@ -49,12 +49,12 @@ def postgresql(settings: dict[str, str]) -> Iterator[Target]:
         primary = stack.enter_context(
             PostgresServer({**settings, "wal_level": "replica", "max_wal_senders": "6"}, port=port)
         )
-        for name in STANDBYS:
-            stack.enter_context(Standby(port, name, settings))
+        standbys = [stack.enter_context(Standby(port, name, settings)) for name in STANDBYS]
         primary.execute(f"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({', '.join(STANDBYS)})'")
         primary.execute("SELECT pg_reload_conf()")
         _wait_for_standbys(primary)
-        yield Target("PostgreSQL", "127.0.0.1", port)
+        first, *others = [each.process.pid for each in (primary, *standbys) if each.process]
+        yield Target("PostgreSQL", "127.0.0.1", port, first, standby_processes=tuple(others))
 
 
 def _wait_for_standbys(primary: PostgresServer) -> None:

@@ -16,7 +16,6 @@ import time
 from statistics import median
 
 from loadtest.compare import SCRIPTS, boreal_server, measure, run
-from loadtest.cpu_time import cpu_time_seconds
 from loadtest.postgresql import PostgresServer
 from loadtest.replication import Consumer, ReplicationClient
 from loadtest.target import Target, free_port
@@ -46,10 +45,9 @@ class Rates:
 
     def measure(self, target: Target, arguments: argparse.Namespace) -> None:
         """Run pgbench once and record its throughput and CPU time."""
-        before = cpu_time_seconds(target.process)
-        tps, _, _ = measure(target, arguments.script, "prepared", arguments.clients, arguments.seconds)
-        self.tps.append(tps)
-        self.costs_us.append((cpu_time_seconds(target.process) - before) * 1e6 / (tps * arguments.seconds))
+        result = measure(target, arguments.script, "prepared", arguments.clients, arguments.seconds)
+        self.tps.append(result.tps)
+        self.costs_us.append(result.cpu_us)
 
     def report(self, target: Target, label: str, alone: Rates) -> None:
         """Print the medians, their ratios to the run without consumers (`alone`), and the lag."""
@@ -114,7 +112,7 @@ def catching_up(target: Target, arguments: argparse.Namespace) -> float:
     names = _with_slots(target, 1)
     done = 0
     while done < arguments.behind:
-        done += int(measure(target, arguments.script, "prepared", arguments.clients, 5)[0] * 5)
+        done += int(measure(target, arguments.script, "prepared", arguments.clients, 5).tps * 5)
     client = ReplicationClient(target)
     client.start(names[0], PUBLICATION)
     began, count = time.perf_counter(), 0

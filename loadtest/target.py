@@ -16,13 +16,14 @@ from typing import BinaryIO
 
 @dataclass(frozen=True)
 class Target:
-    """A server under test: its name, address, process ID and startup time. The last two are 0 if unknown."""
+    """A server under test: its name, address, process ID and startup time (0 if unknown), and its standbys."""
 
     name: str
     host: str
     port: int
     process: int = 0
     ready_seconds: float = 0.0
+    standby_processes: tuple[int, ...] = ()
 
     @property
     def options(self) -> list[str]:

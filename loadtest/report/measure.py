@@ -22,13 +22,17 @@ from loadtest.cpu_time import Times
 from loadtest.datasets import connect, loaded_servers
 from loadtest.report.results import THROUGHPUT_UNIT, Environment, Measurement, Results, Sizes
 from loadtest.target import Target
+from loadtest.tpcc import __main__ as tpcc
+from loadtest.tpcc import tables as tpcc_tables
+from loadtest.tpcc.conditions import violated
+from loadtest.tpcc.values import Scale
 from loadtest.tpch_queries import TPCH_QUERIES
 
 FULL = Sizes(
     rounds=3, pgbench_seconds=2, pgbench_scale=10, pgbench_protocols=compare.PROTOCOLS, shop_orders=shop.ORDERS,
     tpch_scale=0.1, bulk_rows=200_000,
 )  # fmt: skip
-"""Sizes for a run of about 10 minutes on two idle cores."""
+"""Sizes for a run of about 15 minutes on two idle cores."""
 QUICK = Sizes(
     rounds=2, pgbench_seconds=1, pgbench_scale=1, pgbench_protocols=("prepared",), shop_orders=3000, tpch_scale=0.002,
     bulk_rows=5000,
@@ -57,6 +61,7 @@ def measure_all(*, quick: bool) -> Results:
     workloads: dict[str, Iterator[Measurement]] = {
         "pgbench-one-node": _pgbench(sizes, replicated=False),
         "pgbench-three-nodes": _pgbench(sizes, replicated=True),
+        "tpcc": _tpcc(sizes, tpcc.QUICK if quick else Scale()),
         "applications": _applications(sizes, {"same": QUERIES}),
         "changing-texts": _applications(sizes, {"traced": QUERIES[::5], "new": QUERIES[::5]}),
         "operators": _operators(sizes),
@@ -107,14 +112,40 @@ def _pgbench(sizes: Sizes, *, replicated: bool) -> Iterator[Measurement]:
     with compare.pgbench_servers(sizes.pgbench_scale, replicated=replicated) as servers:
         for cells in compare.measure_workloads(*servers, workloads, sizes.rounds, sizes.pgbench_seconds):
             first = cells[0]
-            clients = "1 client" if first.clients == 1 else f"{first.clients} clients"
             yield Measurement(
-                f"{_SCRIPT_NAMES[first.script]}, {first.protocol}, {clients}",
+                f"{_SCRIPT_NAMES[first.script]}, {first.protocol}, {_clients(first.clients)}",
                 THROUGHPUT_UNIT,
                 [cell.boreal_tps for cell in cells],
                 [cell.postgresql_tps for cell in cells],
                 sum(cell.boreal_failed for cell in cells),
+                [round(cell.cpu_ratio, 3) for cell in cells],
             )
+
+
+def _clients(count: int) -> str:
+    return "1 client" if count == 1 else f"{count} clients"
+
+
+def _tpcc(sizes: Sizes, scale: Scale) -> Iterator[Measurement]:
+    with compare.boreal_server() as boreal, compare.postgresql_server() as postgresql:
+        for target in (boreal, postgresql):
+            with connect(target) as connection:
+                tpcc_tables.load(connection, scale)
+        wait_until_idle(boreal)
+        for clients in _CLIENTS:
+            run = partial(tpcc.measure, kind="all", clients=clients, seconds=4 * sizes.pgbench_seconds)
+            rounds = [(run(boreal), run(postgresql)) for _ in range(sizes.rounds)]
+            yield Measurement(
+                f"TPC-C, {_clients(clients)}",
+                THROUGHPUT_UNIT,
+                [round(ours.transactions, 2) for ours, _ in rounds],
+                [round(theirs.transactions, 2) for _, theirs in rounds],
+                sum(ours.failed for ours, _ in rounds),
+                [round(theirs.processor_ms / ours.processor_ms, 3) for ours, theirs in rounds],
+            )
+        with connect(boreal) as connection:
+            if wrong := violated(connection):
+                raise RuntimeError(f"TPC-C's consistency conditions do not hold: {'; '.join(wrong)}")
 
 
 def _elapsed(name: str, times: Sequence[Sequence[Times]], unit: str = "ms", factor: int = 1) -> Measurement:

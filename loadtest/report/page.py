@@ -32,6 +32,12 @@ SECTIONS = {
         "commit when two of the three nodes have it on disk. All nodes share the machine and its disk, without network "
         "delay. Boreal's default TLS between nodes is turned off, because this PostgreSQL build has no TLS.",
     ),
+    "tpcc": Section(
+        "Order entry (TPC-C)",
+        "Locust users run the five transactions of TPC-C on one node with one warehouse, without think times. The "
+        "client takes much of the machine, so the throughput of the servers differs less than their CPU time. These "
+        "are not official TPC-C results.",
+    ),
     "applications": Section(
         "Application queries",
         "One client sends queries as Django, SQLAlchemy, Prisma and Rails generate them, to a shop database with "
@@ -143,7 +149,9 @@ def _method(results: Results) -> Iterator[str]:
     )
     yield _paragraph(
         "To repeat the run, check out the commit on an idle machine and run `make benchmarks`. It rewrites this page, "
-        "the charts and the [raw results](benchmarks/results.json)."
+        "the charts and the [raw results](benchmarks/results.json). [Gateways and storage nodes]"
+        "(../internals/capacity.md#measured), [workers](../guides/workers.md) and "
+        "[vector searches](../guides/vectors.md#performance) have their own measurements."
     )
 
 
