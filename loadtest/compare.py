@@ -187,7 +187,9 @@ def measure_workloads(
 
 def check_totals(target: Target, branches_too: bool) -> None:
     """Raise RuntimeError if the four TPC-B totals differ. Nothing is checked unless `branches_too` is set."""
-    accounts, tellers, branches, history = run("psql", target, "-Atc", TOTALS).strip().split("|")
+    # Repeated scans would make the node build columns for DuckDB during the next workload.
+    output = run("psql", target, "-qAt", "-c", "SET boreal.analytics = off", "-c", TOTALS)
+    accounts, tellers, branches, history = output.strip().split("|")
     if branches_too and not accounts == tellers == branches == history:
         raise RuntimeError(f"{target.name}: totals differ: {accounts}, {tellers}, {branches}, {history}")
 

@@ -32,7 +32,7 @@ FULL = Sizes(
     rounds=3, pgbench_seconds=2, pgbench_scale=10, pgbench_protocols=compare.PROTOCOLS, shop_orders=shop.ORDERS,
     tpch_scale=0.1, bulk_rows=200_000,
 )  # fmt: skip
-"""Sizes for a run of about 15 minutes on two idle cores."""
+"""Sizes for a run of about 20 minutes on two idle cores."""
 QUICK = Sizes(
     rounds=2, pgbench_seconds=1, pgbench_scale=1, pgbench_protocols=("prepared",), shop_orders=3000, tpch_scale=0.002,
     bulk_rows=5000,

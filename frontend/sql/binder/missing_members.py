@@ -10,7 +10,9 @@ from storage.catalog.catalog import Catalog
 
 
 class MissingMember(SqlError):
-    """The refusal of such a member. `to_regtype` and similar functions, which drivers probe with, return NULL."""
+    """An extension lacks a member that it has in PostgreSQL. `to_regtype` and similar functions return NULL."""
+
+    sqlstate = "0A000"
 
 
 def refuse_missing(catalog: Catalog, kind: str, name: str, position: int = 0) -> None:
