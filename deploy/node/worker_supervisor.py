@@ -50,6 +50,7 @@ HUNG_REPORTS = 60
 """A worker that has missed this many reports is killed. Counting ignores a pause of the main process."""
 START_REPORTS = 120
 """The same before its first report."""
+WORKER_MODULE = "deploy.node.worker_process"
 RESTART_SECONDS = (0.1, 30.0)
 """The (first, longest) delay before a restart. It doubles with each failure in a row."""
 HEALTHY_SECONDS = 10.0
@@ -184,7 +185,7 @@ class WorkerProcesses:
     async def _run(self, worker: _Worker) -> tuple[float, str]:
         """Run one process until it has exited. Return for how many seconds it has served, and how it ended."""
         setup = self._setup(worker)
-        process = worker.process = ChildProcess.spawn(PICKLE, "deploy.node.worker_process", os.getpid())
+        process = worker.process = ChildProcess.spawn(PICKLE, WORKER_MODULE, os.getpid())
         process.channel.send(setup)
         started_at = None
         while worker.missed_count < (START_REPORTS if started_at is None else HUNG_REPORTS):

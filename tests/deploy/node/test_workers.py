@@ -115,7 +115,9 @@ def kill_workers(node: Server) -> None:
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
-    with Server(workers=str(COUNT), connections_max=str(CONNECTIONS_MAX), audit_log="true") as started:
+    started = Server(workers=str(COUNT), connections_max=str(CONNECTIONS_MAX), audit_log="true")
+    started.module = "tests.long_timeouts_worker_process"
+    with started:
         yield started
         assert "Traceback" not in started.log.read_text()
 
@@ -281,7 +283,10 @@ def test_drop_database(node: Server, each: list[Connection]) -> None:
 @pytest.mark.parametrize("settings", [{}, pytest.param({"slice_ms_max": "0"}, marks=soak)], ids=["inline", "forked"])
 def test_statistics_views_count_all_processes(node: Server, settings: dict[str, str]) -> None:
     with ExitStack() as stack:
-        node = stack.enter_context(Server(workers=str(COUNT), **settings)) if settings else node
+        if settings:
+            module, node = node.module, Server(workers=str(COUNT), **settings)
+            node.module = module
+            stack.enter_context(node)
         with node.connect() as connection:
             connection.execute("CREATE DATABASE counted")
         each = stack.enter_context(sessions(node, dbname="counted"))
@@ -478,20 +483,21 @@ def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
 
 
 @pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=soak)])
-def test_a_stalled_main_process_keeps_the_locks(node: Server, each: list[Connection], pause_seconds: int) -> None:
-    each[0].execute("DROP TABLE IF EXISTS held; CREATE TABLE held AS SELECT 0 AS n")
-    main, logged = psutil.Process(node.pid), len(node.log.read_text())
-    with ThreadPoolExecutor(1) as pool, each[1].transaction():
-        each[1].execute("UPDATE held SET n = n + 1; SELECT pg_advisory_xact_lock(8)")
-        main.suspend()
-        time.sleep(pause_seconds)
-        main.resume()
-        waiting = pool.submit(each[2].execute, "UPDATE held SET n = n + 1")
-        while not value(each[0], "SELECT pg_blocking_pids(%s)", each[2].info.backend_pid):
-            assert not waiting.done()
-    waiting.result()
-    assert value(each[0], "SELECT n FROM held") == 2
-    assert "now manages the row locks" not in node.log.read_text()[logged:]
+def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
+    with Server(workers=str(COUNT)) as node, sessions(node) as each:  # with the real timeouts
+        each[0].execute("CREATE TABLE held AS SELECT 0 AS n")
+        main, logged = psutil.Process(node.pid), len(node.log.read_text())
+        with ThreadPoolExecutor(1) as pool, each[1].transaction():
+            each[1].execute("UPDATE held SET n = n + 1; SELECT pg_advisory_xact_lock(8)")
+            main.suspend()
+            time.sleep(pause_seconds)
+            main.resume()
+            waiting = pool.submit(each[2].execute, "UPDATE held SET n = n + 1")
+            while not value(each[0], "SELECT pg_blocking_pids(%s)", each[2].info.backend_pid):
+                assert not waiting.done()
+        waiting.result()
+        assert value(each[0], "SELECT n FROM held") == 2
+        assert "now manages the row locks" not in node.log.read_text()[logged:]
 
 
 @soak

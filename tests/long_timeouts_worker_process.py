@@ -1,0 +1,20 @@
+"""A node whose main process and workers all have the timeouts of `tests.long_timeouts`."""
+
+from __future__ import annotations
+
+from deploy.cli import main as cli
+from deploy.node import worker_process, worker_supervisor
+from tests.long_timeouts import TIMEOUTS
+from tests.tiny_thresholds import replace_constants
+
+
+def main(parent: int) -> None:
+    """Run a worker of the process `parent`."""
+    replace_constants(TIMEOUTS)
+    worker_process.main(parent)
+
+
+if __name__ == "__main__":
+    replace_constants(TIMEOUTS)
+    worker_supervisor.WORKER_MODULE = "tests.long_timeouts_worker_process"
+    cli.main()
