@@ -332,6 +332,10 @@ def _table_constraints(context: Context, objects: Objects) -> Iterator[Row]:
 
 
 @rows_of(SCHEMA, "check_constraints", from_catalog=False)
+def _distinct_checks(context: Context) -> Iterator[Row]:
+    return iter(dict.fromkeys(_check_constraints(context)))  # An inherited check has the same row as its parent's.
+
+
 def _check_constraints(context: Context) -> Iterator[Row]:
     database = context.database_name
     checks = [(schema, constraint) for schema, _, constraint in _constraints(context)]

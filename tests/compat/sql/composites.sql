@@ -121,3 +121,13 @@ INSERT INTO of_hollow VALUES (ROW(), ARRAY[ROW()::hollow]);
 ALTER TYPE hollow ADD ATTRIBUTE x int;
 INSERT INTO of_hollow VALUES (ROW(1), ARRAY[ROW(2)::hollow]);
 SELECT (a).x, b FROM of_hollow ORDER BY 1;
+
+-- LIKE copies a type's attributes, and the table does not follow later changes.
+CREATE TYPE pattern AS (gone int, name varchar(3) COLLATE "C", inside hollow);
+ALTER TYPE pattern DROP ATTRIBUTE gone;
+COMMENT ON COLUMN pattern.name IS 'short';
+CREATE TABLE patterned (id int, LIKE pattern INCLUDING ALL);
+DROP TYPE pattern;
+INSERT INTO patterned VALUES (1, 'long', ROW(2));
+INSERT INTO patterned VALUES (1, 'one', ROW(2));
+SELECT *, (inside).x, pg_collation_for(name), col_description('patterned'::regclass, 2) FROM patterned;

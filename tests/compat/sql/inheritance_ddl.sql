@@ -170,3 +170,8 @@ DROP TABLE b;
 DROP TABLE b CASCADE;
 SELECT tableoid::regclass::text, k FROM a;
 DROP TABLE a, aa, tripled, other, newer;
+
+CREATE TABLE checked (k int CONSTRAINT listed_once CHECK (k > 0));
+CREATE TABLE checked_child () INHERITS (checked);
+SELECT count(*) FROM information_schema.check_constraints
+    WHERE constraint_name = 'listed_once' AND constraint_schema = current_schema;

@@ -2,8 +2,12 @@
 CREATE ROLE types_user LOGIN;
 CREATE SCHEMA types_home AUTHORIZATION types_user;
 REVOKE USAGE ON TYPE int8 FROM PUBLIC;
+CREATE TYPE types_home.withheld AS (a int);
+REVOKE USAGE ON TYPE types_home.withheld FROM PUBLIC;
 -- connection user as types_user
 SET search_path = types_home;
+CREATE TABLE t (LIKE withheld);
+DROP TYPE withheld;
 CREATE TABLE allowed (a int, b text);
 CREATE TABLE t (a bigint);
 CREATE TABLE t (a bigint[]);

@@ -24,6 +24,7 @@ from frontend.sql.ddl.table_parts.columns import (
     DefinedColumn,
     define_column,
     derived_collation,
+    require_usage,
     stored_copy,
     table_constraints,
     with_default,
@@ -31,11 +32,22 @@ from frontend.sql.ddl.table_parts.columns import (
 from frontend.sql.ddl.table_parts.sequences import owned_sequence
 from frontend.sql.ddl.table_parts.table_rewrite import RowSink
 from frontend.sql.ddl.tables import inheritance, partitions
+from frontend.sql.ddl.types.composites import find_composite
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.collations import with_version
-from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
+from storage.catalog.objects import (
+    Column,
+    CompositeType,
+    Constraint,
+    Index,
+    KeyPart,
+    Sequence,
+    Table,
+    View,
+    is_temporary,
+)
 from storage.catalog.partitions import inheritable_check
 
 
@@ -97,7 +109,7 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     draft = environment.draft
     defined: list[DefinedColumn] = []
     wanted: list[ast.Constraint] = []
-    likes: list[tuple[ast.TableLike, Table | View, dict[int, int]]] = []
+    likes: list[tuple[ast.TableLike, Table | View | CompositeType, dict[int, int]]] = []
     elements = node.elements
     parent = None if node.partition_of is None else partitions.parent_of_new(environment, node.partition_of, table)
     if parent is not None:
@@ -184,11 +196,14 @@ def _check_columns(defined: list[DefinedColumn]) -> None:
 # ── LIKE ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _like_columns(
-    environment: DdlEnvironment, table: Table, node: ast.TableLike, number: int
-) -> tuple[Table | View, list[DefinedColumn], dict[int, int]]:
-    names.refuse_system_relation(environment, node.relation, "LIKE")
-    source = names.require_relation(environment, node.relation)
+def _like_source(environment: DdlEnvironment, node: ast.TableLike) -> Table | View | CompositeType:
+    """Resolve the name in a LIKE clause, and check the privilege to copy its definition."""
+    name = node.relation
+    names.refuse_system_relation(environment, name, "LIKE")
+    if composite := find_composite(environment, [name.name] if name.schema is None else [name.schema, name.name]):
+        require_usage(environment, Types(environment.draft.catalog), composite.oid)
+        return composite
+    source = names.require_relation(environment, name)
     if not isinstance(source, Table | View):
         raise SqlError(
             "42809",
@@ -197,9 +212,16 @@ def _like_columns(
             position=node.position,
         )
     environment.context.principal.require_relation(source, "r")
+    return source
+
+
+def _like_columns(
+    environment: DdlEnvironment, table: Table, node: ast.TableLike, number: int
+) -> tuple[Table | View | CompositeType, list[DefinedColumn], dict[int, int]]:
+    source = _like_source(environment, node)
     copied: list[DefinedColumn] = []
     mapping: dict[int, int] = {}
-    for column in source.columns:
+    for column in source.attributes if isinstance(source, CompositeType) else source.columns:
         if column.dropped:
             continue
         mapping[column.number] = number
@@ -243,11 +265,11 @@ def _like_constraints(
     environment: DdlEnvironment,
     table_oid: int,
     node: ast.TableLike,
-    source: Table | View,
+    source: Table | View | CompositeType,
     mapping: dict[int, int],
 ) -> None:
     """Copy the checks, keys and indexes that LIKE includes."""
-    if isinstance(source, View):
+    if not isinstance(source, Table):
         return
     draft = environment.draft
     with_comments = "comments" in node.including
