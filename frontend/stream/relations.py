@@ -31,11 +31,10 @@ class StreamedType(NamedTuple):
 
 def _base_name(oid: int, catalog: Catalog) -> tuple[str, str]:
     """Return the schema and name of a type, or of a domain's base type. The schema of a built-in type is empty."""
-    record = catalog.user_type(oid)
+    while isinstance(record := catalog.user_type(oid), Domain) and record.oid == oid:
+        oid = record.type
     if record is None:
         return "", type_by_oid(oid).name
-    if isinstance(record, Domain) and record.oid == oid:
-        return _base_name(record.type, catalog)
     return catalog.objects[record.schema].name, record.name if record.oid == oid else "_" + record.name
 
 

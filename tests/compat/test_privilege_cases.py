@@ -464,3 +464,39 @@ def test_a_planted_overload_does_not_take_over_the_check_of_earth(boreal: Server
             RESET ROLE; SET search_path = r, pg_catalog; CREATE EXTENSION earthdistance SCHEMA o"""
         )
         assert admin.run("SELECT '(6378168)'::o.earth::text") == (["('(6378168)',)"], None, frozenset())
+
+
+def test_an_upsert_does_not_reach_a_hidden_row(boreal: Server, oracle: Oracle) -> None:
+    """The expected errors are those of PostgreSQL 15.20. The oracle may predate these security fixes."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        pair.connect().require(f"""{SETUP}; SET ROLE sec_owner;
+            CREATE TABLE o.t (k int PRIMARY KEY, who int); INSERT INTO o.t VALUES (1, 1), (2, 9), (3, NULL);
+            ALTER TABLE o.t ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON o.t USING (who = 1);
+            CREATE VIEW o.v AS SELECT * FROM o.t WHERE who IN (TABLE o.parent) WITH CHECK OPTION;
+            GRANT ALL ON o.t, o.v TO sec_reader; SET ROLE sec_reader;
+            CREATE VIEW r.t AS SELECT * FROM o.t WHERE r.tell(who) > 0;
+            CREATE VIEW r.v AS SELECT * FROM o.v WHERE r.tell(who) > 0""")
+        reader = pair.connect("sec_reader").boreal
+        upsert = "INSERT INTO {} AS x VALUES ({}, 1) ON CONFLICT (k) DO UPDATE SET who = 1 WHERE {} RETURNING k"
+        for target, sqlstate in (("o.t", "42501"), ("r.t", "42501"), ("o.v", "55000"), ("r.v", "55000")):
+            assert reader.values(upsert.format(target, 1, "x.who = 1")) == ["1"]
+            for key, condition in ((2, "r.tell(x.who) > 0"), (2, "x.k = 99"), (3, "true")):
+                seen = reader.run(upsert.format(target, key, condition))
+                assert (seen.sqlstate, seen.notices) == (sqlstate, frozenset()), (target, condition)
+
+
+def test_drop_owned_and_reassign_owned_need_the_privileges_of_alter(boreal: Server, oracle: Oracle) -> None:
+    """The expected results are those of PostgreSQL 15.20. The oracle may predate these security fixes."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        pair.connect().require(f"""{SETUP}; GRANT SELECT ON o.secret TO PUBLIC;
+            GRANT sec_group TO sec_reader, sec_owner;
+            ALTER TABLE o.secret ENABLE ROW LEVEL SECURITY; CREATE POLICY everyone ON o.secret USING (true);
+            CREATE POLICY barred ON o.secret AS RESTRICTIVE TO sec_group USING (false);
+            ALTER DATABASE random_security OWNER TO sec_group""")
+        owner, reader = pair.connect("sec_owner").boreal, pair.connect("sec_reader").boreal
+        warning = 'role "sec_group" could not be removed from policy "barred" for table "secret"'
+        assert reader.run("DROP OWNED BY sec_group") == ([], None, frozenset({warning}))
+        assert reader.values("TABLE o.secret") == []
+        assert owner.run("DROP OWNED BY sec_group") == ([], None, frozenset())
+        assert reader.values("TABLE o.secret") == [SECRET]
+        assert reader.run("REASSIGN OWNED BY sec_group TO sec_reader").sqlstate == "42501"

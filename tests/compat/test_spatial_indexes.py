@@ -139,13 +139,14 @@ def test_hidden_rows_raise_no_errors_and_reach_no_functions(session: Connection)
         CREATE FUNCTION spy(p point) RETURNS point IMMUTABLE LANGUAGE plpgsql AS
             'BEGIN RAISE NOTICE ''%'', p; RETURN p; END';
         CREATE INDEX ON t USING gist (p); CREATE INDEX ON t USING gist (spy(p));
+        CREATE DOMAIN spied AS point CHECK (spy(VALUE) IS NOT NULL); CREATE INDEX ON t USING gist ((p::spied));
         ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY even ON t USING (id % 2 <> 1);
         CREATE ROLE spatial_reader; GRANT USAGE ON SCHEMA spatial TO spatial_reader;
         GRANT SELECT ON t TO spatial_reader; SET ROLE spatial_reader""")
     seen: list[str] = []
     session.add_notice_handler(lambda notice: seen.append(notice.message_primary or ""))
     assert "Order By" in _plan(session, "SELECT id FROM t ORDER BY p <-> '(0,0)' LIMIT 2")
-    for key in ("p", "spy(p)"):
+    for key in ("p", "spy(p)", "p::spied"):
         assert session.execute(f"SELECT id FROM t ORDER BY {key} <-> '(0,0)' LIMIT 2").fetchall() == [(2,), (4,)]
         assert session.execute(f"SELECT id FROM t WHERE {key} <@ circle '(0,0),3'").fetchall() == [(2,)]
     assert set(seen) == {f"({number},0)" for number in range(2, 501, 2)}

@@ -242,6 +242,9 @@ class InsertBinding:
         if on_conflict is not None and on_conflict.assignments is not None:
             existing, updated = conflict_checks(query, privileges, on_conflict.existing_ids, row_ids)
             on_conflict = replace(on_conflict, existing_policies=existing, updated_policies=updated)
+            if self.view is not None:
+                filters = self._view_over(self.view, on_conflict.existing_ids, *self._names()).filters
+                on_conflict = replace(on_conflict, view_filters=filters)
         return logical.Insert(
             columns=columns,
             target=target,

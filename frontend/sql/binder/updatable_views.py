@@ -46,7 +46,7 @@ class WrittenView:
 
     Attributes:
         item: The view's columns, as expressions over the base table's row.
-        condition: The combined WHERE clauses of the view and its underlying views, or None.
+        filters: The WHERE clauses of the view and its underlying views, innermost view first.
         attributes: The table attribute number for each view column that is a plain table column.
         barrier: Whether the view or any underlying view has security_barrier.
         levels: One pair for this view, each underlying view, and finally the table: (required privileges, map from the
@@ -56,12 +56,17 @@ class WrittenView:
     """
 
     item: NamespaceItem
-    condition: logical.Expression | None
+    filters: tuple[logical.ViewCheck, ...]
     attributes: dict[str, int]
     barrier: bool
     levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
     checks: tuple[logical.ViewCheck, ...]
     paths: dict[str, tuple[int, ...]]
+
+    @property
+    def condition(self) -> logical.Expression | None:
+        """Return the conjunction of `filters`, or None if there are none."""
+        return conjunction([each.condition for each in self.filters])
 
     def require_columns(self, names: Iterable[str], written: Callable[[RequiredPrivileges], set[int]]) -> None:
         """Record that the statement writes these view columns, in the required privileges of every level.
@@ -141,7 +146,7 @@ def view_target(
     inner_alias = source.alias.name if source.alias is not None else source.relation.name
     with binding.inside_view(view.name, view):
         relation = as_written(find_relation(binding, source.relation)[0], command)
-        condition = None
+        filters: tuple[logical.ViewCheck, ...] = ()
         barrier = has_option(view, "security_barrier")
         levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
         checks: tuple[logical.ViewCheck, ...] = ()
@@ -149,7 +154,7 @@ def view_target(
             lower = binding.require(relation, "", query, privileges)
             cascades = is_checked or view.check_option == "cascaded"
             below = view_target(query, relation, inner_alias, None, command, row_ids, make, lower, cascades)
-            inner, condition, levels, checks = below.item, below.condition, below.levels, below.checks
+            inner, filters, levels, checks = below.item, below.filters, below.levels, below.checks
             barrier = barrier or below.barrier
         else:
             assert isinstance(relation, Table)
@@ -169,7 +174,7 @@ def view_target(
                 if command != "DELETE" and (is_checked or view.check_option):
                     again = to_boolean(binding, bind(query, select.where), "WHERE")  # with subqueries of its own
                     checks += (logical.ViewCheck(condition=again, view=view.name),)
-            condition = where if condition is None else conjunction((condition, where))
+            filters += (logical.ViewCheck(condition=where, view=view.name),)
     for count, now, what in zip(
         calls,
         (len(query.aggregates), len(query.windows), len(query.set_returning)),
@@ -201,7 +206,7 @@ def view_target(
     if not attributes and command not in ("DELETE", ""):
         raise _not_updatable(view, command, "Views that have no updatable columns")
     item = NamespaceItem(alias, columns, None, schema=schema, relation_oid=view.oid)
-    return WrittenView(item, condition, attributes, barrier, ((privileges, own), *levels), checks, paths)
+    return WrittenView(item, filters, attributes, barrier, ((privileges, own), *levels), checks, paths)
 
 
 def require_checkable(binding: StatementBinding, view: View) -> None:

@@ -473,9 +473,13 @@ def _insert_on_conflict(
             function.line(f"{old} = {module.bind(writer.read, 'read')}(transaction, key)")
             inner = row_bindings(old, node.target.row_ids) | scope
             inner |= row_bindings(old, conflict.existing_ids) | row_bindings(row, conflict.excluded_ids)
+            # Each condition may reveal the row, so it runs only after those that may hide it.
+            _check_policies(pipe, node.target, conflict.existing_policies, scope, old, conflict.existing_ids)
+            for check in conflict.view_filters:
+                with function.block(f"if not ({pipe.test(check.condition, inner)}):"):
+                    function.line(f"raise {module.bind(partial(dml_errors.hidden_conflict, check.view), 'hidden')}()")
             condition = pipe.test(conflict.where, inner) if conflict.where is not None else "True"
             with function.block(f"if {condition}:"):
-                _check_policies(pipe, node.target, conflict.existing_policies, scope, old, conflict.existing_ids)
                 _assign(pipe, conflict.assignments, inner, old, new)
                 with updating.before_row("key", old, new):
                     checks, ids = conflict.updated_policies, node.target.row_ids

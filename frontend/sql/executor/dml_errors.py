@@ -19,6 +19,11 @@ def row_affected_twice() -> SqlError:
     )
 
 
+def hidden_conflict(view: str) -> SqlError:
+    """Build the 55000 error for an ON CONFLICT DO UPDATE that meets a row outside its view."""
+    return SqlError("55000", f'conflicting row is not visible through view "{view}"')
+
+
 def policy_violation(table: str, policy: str | None, exists: bool, subject: str) -> SqlError:
     """Build the 42501 error for a row that violates a row-level security policy.
 

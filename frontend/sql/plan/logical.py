@@ -812,7 +812,7 @@ class PolicyCheck:
 
 @plan_node
 class ViewCheck:
-    """The WHERE clause of a view, which a row written through it must satisfy. FALSE or NULL raises 44000."""
+    """The WHERE clause of a view, which a row written through it must satisfy. FALSE or NULL is an error."""
 
     condition: Expression
     view: str
@@ -906,6 +906,7 @@ class OnConflict:
         arbiters: OIDs of the inferred unique indexes. Empty means any unique index.
         assignments: The SET list of DO UPDATE, or None for DO NOTHING.
         existing_policies: Row-level security checks on the existing row.
+        view_filters: The WHERE clauses of the target views. An existing row that fails one raises 55000.
         updated_policies: Row-level security checks on the row that DO UPDATE produces, over the target's `row_ids`.
         assumed_parameters: (parameter, constant) pairs that must be equal at run time for `arbiters` to be valid.
     """
@@ -916,6 +917,7 @@ class OnConflict:
     existing_ids: tuple[int, ...]
     excluded_ids: tuple[int, ...]
     existing_policies: tuple[PolicyCheck, ...] = ()
+    view_filters: tuple[ViewCheck, ...] = ()
     updated_policies: tuple[PolicyCheck, ...] = ()
     assumed_parameters: tuple[tuple[Expression, Expression], ...] = ()
 

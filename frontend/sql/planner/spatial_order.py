@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from frontend.builtin.lookup import is_routine
 from frontend.sql.executor.spatial import METRICS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, DistanceOrder
 from frontend.sql.planner.access_paths import (
     Candidate,
     KeyShape,
-    SelectivityEstimator,
     implies_index_predicate,
     inverted_search,
     is_independent,
     relabeled,
 )
+from frontend.sql.planner.joins import JoinPlanner
+from frontend.sql.planner.vector_search import runs_user_code
 from frontend.types import oids
 from storage.catalog.objects import SPATIAL_CLASSES
 from storage.catalog.type_oids import CUBE_OID
@@ -28,7 +28,7 @@ def paths_by_distance(
     conditions: Sequence[logical.Expression],
     keys: Sequence[logical.SortKey],
     table_rows: float,
-    shares: SelectivityEstimator,
+    planner: JoinPlanner,
     *,
     hides_rows: bool,
 ) -> Iterator[Candidate]:
@@ -36,18 +36,19 @@ def paths_by_distance(
 
     Args:
         hides_rows: The statement has a security barrier. A search computes the indexed expression for rows behind it,
-            so the expression must not call a user-defined function then.
+            so the expression must not call a user-defined function or check a domain then.
     """
     order, distance = keys[0], keys[0].expression
     if not isinstance(distance, logical.Call) or distance.operator not in METRICS or not ENABLED.distance_scans:
         return
-    calls = walk.find(distance, logical.Call) if hides_rows else ()
-    if keys[1:] or order.descending or order.nulls_first or any(is_routine(call.proc_oid) for call in calls):
+    if keys[1:] or order.descending or order.nulls_first:
+        return
+    if hides_rows and (planner.catalog is None or runs_user_code(planner.catalog, distance)):
         return
     own = walk.produced_columns(scan)
-    for shape in shares.shapes(scan, inverted=True):
+    for shape in planner.shapes(scan, inverted=True):
         item = _order_of(shape, distance, own)
-        if item is not None and implies_index_predicate(shape, conditions, own, shares):
+        if item is not None and implies_index_predicate(shape, conditions, own, planner):
             search = inverted_search(shape, conditions, own, table_rows)
             pairs = () if search is None else zip(search.path.search, search.path.conditions, strict=True)
             windows = [pair for pair in pairs if pair[0].part == item.part]

@@ -57,13 +57,17 @@ def is_installed() -> bool:
 def indexed_vector(table: Table, index: Index, catalog: Catalog) -> IndexedVector | None:
     """Bind a vector index to attribute numbers. Return None if only a session can evaluate it."""
     bound = bound_parts(table, index, catalog)
-    if bound is None or any(_needs_session(catalog, node) for node in walk.find(bound, (logical.Call, logical.Cast))):
+    if bound is None or runs_user_code(catalog, bound):
         return None
     return IndexedVector(bound[0][0], bound[1])
 
 
-def _needs_session(catalog: Catalog, node: logical.Call | logical.Cast) -> bool:
-    """Check whether a node calls a routine or checks a domain, whose constraints need not be immutable."""
+def runs_user_code(catalog: Catalog, tree: object) -> bool:
+    """Check whether expressions call a routine or check a domain, whose constraints need not be immutable."""
+    return any(_is_user_code(catalog, node) for node in walk.find(tree, (logical.Call, logical.Cast)))
+
+
+def _is_user_code(catalog: Catalog, node: logical.Call | logical.Cast) -> bool:
     if isinstance(node, logical.Call):
         return node.signature.startswith(ROUTINE_PREFIX) or node.signature.partition("(")[0] in CHECK_DOMAINS
     made = catalog.user_type(node.type)

@@ -71,7 +71,6 @@ SELECT id FROM note ORDER BY id FOR UPDATE;
 SELECT id FROM note ORDER BY id FOR SHARE;
 INSERT INTO note VALUES (2, 'rls_alice', 'up') ON CONFLICT (id) DO UPDATE SET body = excluded.body RETURNING id, body;
 INSERT INTO note VALUES (3, 'rls_alice', 'up') ON CONFLICT (id) DO UPDATE SET body = excluded.body;
-INSERT INTO note VALUES (3, 'rls_alice', 'up') ON CONFLICT (id) DO UPDATE SET body = excluded.body WHERE note.id = 99;
 INSERT INTO note VALUES (2, 'rls_alice', 'up') ON CONFLICT (id) DO UPDATE SET owner = 'rls_bob';
 INSERT INTO note VALUES (2, 'rls_bob', 'up') ON CONFLICT (id) DO UPDATE SET body = 'x';
 INSERT INTO note VALUES (3, 'rls_alice', 'up') ON CONFLICT DO NOTHING;

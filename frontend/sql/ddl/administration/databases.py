@@ -91,6 +91,17 @@ def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> St
     return "CREATE DATABASE"
 
 
+def change_database_owner(environment: DdlEnvironment, database: Database, owner: int) -> None:
+    """Give a database to a role. Raise 42501 unless the current role owns it, has CREATEDB and can set that role."""
+    if database.owner == owner:
+        return
+    names.require_owner(environment, database)
+    names.require_settable(environment, owner)
+    if not _may_create(environment):
+        raise SqlError("42501", "permission denied to change owner of database")
+    environment.draft.put(owned_by(database, owner))
+
+
 def _may_create(environment: DdlEnvironment) -> bool:
     role = environment.draft.catalog.objects.get(environment.context.role_oid)
     return isinstance(role, Role) and (role.superuser or role.create_database)
@@ -322,14 +333,7 @@ class _Databases(ObjectKind):
 
     def set_owner(self, environment: DdlEnvironment, node: ast.SetOwner) -> None:
         database = names.find_database(environment, node.names[-1])
-        owner = names.resolve_role(environment, node.role)
-        if database.owner == owner.oid:
-            return
-        names.require_owner(environment, database)
-        names.require_settable(environment, owner.oid)
-        if not _may_create(environment):
-            raise SqlError("42501", "permission denied to change owner of database")
-        environment.draft.put(owned_by(database, owner.oid))
+        change_database_owner(environment, database, names.resolve_role(environment, node.role).oid)
 
     def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
         name = node.names[-1]

@@ -10,6 +10,7 @@ from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, owne
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
+from frontend.sql.ddl.administration.databases import change_database_owner
 from frontend.sql.ddl.administration.publications import change_publication_owner
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
@@ -48,6 +49,8 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
     for item in owned:
         if isinstance(item, Publication):
             change_publication_owner(environment, item, new.oid)
+        elif isinstance(item, Database):
+            change_database_owner(environment, item, new.oid)
         elif isinstance(item, Member):
             change_member_owner(environment, item, node.new_role)
         else:
@@ -120,7 +123,8 @@ def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnviro
             ]
         )
         item = msgspec.structs.replace(item, columns=columns)
-        return item if isinstance(item, View) else msgspec.structs.replace(item, policies=_policies(item, roles))
+    if isinstance(item, Table):
+        return msgspec.structs.replace(item, policies=_policies(environment, item, roles))
     if isinstance(item, Database) and item.oid == catalog.database_oid:
         return msgspec.structs.replace(
             item,
@@ -136,8 +140,17 @@ def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnviro
     return item
 
 
-def _policies(table: Table, roles: Collection[int]) -> tuple[Policy, ...]:
-    """Return the table's policies with these roles removed, omitting policies that have no role left."""
+def _policies(environment: DdlEnvironment, table: Table, roles: Collection[int]) -> tuple[Policy, ...]:
+    """Return the table's policies with these roles removed, omitting policies that have no role left.
+
+    Only the table's owner may change them, since a role could otherwise free itself from a restrictive policy.
+    """
+    if not environment.context.principal.owns(table):
+        for policy in table.policies:
+            for name in [environment.draft.catalog.objects[role].name for role in policy.roles if role in roles]:
+                message = f'role "{name}" could not be removed from policy "{policy.name}" for table "{table.name}"'
+                environment.context.notice("01006", message, severity="WARNING")
+        return table.policies
     kept = []
     for policy in table.policies:
         remaining = tuple([role for role in policy.roles if role not in roles])

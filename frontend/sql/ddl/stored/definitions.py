@@ -16,11 +16,13 @@ import re
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+from frontend.access.privileges import denied
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.definitions import attributes_of, stored_expression
 from frontend.sql.binder.references import Recording, bind_definition, find_references, known_references
+from frontend.sql.binder.types import Types
 from frontend.sql.ddl.stored.canonical import replace_shorthand, show_casts
 from frontend.sql.ddl.stored.view_text import expand_stars
 from frontend.sql.deparse.statements import deparse_expression
@@ -78,6 +80,8 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
         known = set(definitions_of(old) if old is not None else ())
         new = [each for each in definitions_of(item) if each not in known]
         stored = {each: _resolved(draft.catalog, environment.context, item, each) for each in new}
+        if written := [text for each, text in stored.items() if SEPARATOR not in each.stored]:
+            _require_type_usage(environment, written, [each.stored for each in known])
         if stored and not is_temporary(oid):  # A concurrent DROP must conflict.
             used = {each for text in stored.values() for each in used_oids(references_of(text))}
             used |= {extension.oid for extension, proc in installed_functions(draft.catalog) if proc.oid in used}
@@ -88,6 +92,15 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
                 resolved = with_definitions(item, {each: written_text(text) for each, text in stored.items()})
             if resolved != item:
                 draft.put(resolved)
+
+
+def _require_type_usage(environment: DdlEnvironment, new: Sequence[str], old: Sequence[str]) -> None:
+    """Raise 42501 if an object's new definitions make it depend on a type on which the current role lacks USAGE."""
+    catalog, context = environment.draft.catalog, environment.context
+    now, before = [{oid for text in texts for oid in used_oids(references_of(text))} for texts in (new, old)]
+    for made in filter(None, map(catalog.user_type, sorted(now - before))):
+        if "U" not in context.principal.type_privileges(made.oid):
+            raise denied("type", Types(catalog).written(made.oid, tuple(context.search_path)))
 
 
 def with_calls_resolved(catalog: Catalog, names: Iterable[str]) -> dict[int, CatalogObject]:

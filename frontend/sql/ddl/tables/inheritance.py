@@ -126,19 +126,23 @@ def _merged(environment: DdlEnvironment, first: Column, second: Column, *, is_in
     catalog = environment.draft.catalog
     subject = f'{"inherited " * is_inherited}column "{first.name}"'
 
-    def require_same(code: str, what: str, describe: Callable[[Column], str], subject: str = subject) -> None:
-        if describe(first) != describe(second):
-            detail = f"{describe(first)} versus {describe(second)}"
-            raise SqlError(code, f"{subject} has a {what} conflict", detail=detail)
+    def conflict(code: str, what: str, describe: Callable[[Column], str], subject: str = subject) -> SqlError:
+        return SqlError(code, f"{subject} has a {what} conflict", detail=f"{describe(first)} versus {describe(second)}")
+
+    def storage(column: Column) -> str:
+        return _STORAGES[column.stored or layout_of(column.type).storage]
 
     path = tuple(environment.context.search_path)
-    require_same("42804", "type", lambda each: Types(catalog).written(each.type, path, each.typmod))
+    if (first.type, first.typmod) != (second.type, second.typmod):
+        raise conflict("42804", "type", lambda each: Types(catalog).written(each.type, path, each.typmod))
     if first.collation != second.collation:
-        require_same("42P21", "collation", lambda each: f'"{".".join(collation_names(catalog, each.collation, path))}"')
-    if is_inherited or second.stored:
-        require_same("42804", "storage parameter", lambda each: _STORAGES[each.stored or layout_of(each.type).storage])
-    if first.compressed and second.compressed:
-        require_same(
+        raise conflict(
+            "42P21", "collation", lambda each: f'"{".".join(collation_names(catalog, each.collation, path))}"'
+        )
+    if (is_inherited or second.stored) and storage(first) != storage(second):
+        raise conflict("42804", "storage parameter", storage)
+    if first.compressed and second.compressed and first.compressed != second.compressed:
+        raise conflict(
             "42804", "compression method", lambda each: _COMPRESSIONS[each.compressed], f'column "{first.name}"'
         )
     if is_inherited and first.generated != second.generated:
