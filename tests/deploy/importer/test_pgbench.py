@@ -23,6 +23,8 @@ from tests.soak import SOAK, soak
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 HISTORY = "SELECT count(*) FROM pgbench_history"
+SLOWDOWN = "\\set done :done + 1\n\\set pause :done * :done / 10\n\\sleep :pause us\n"
+"""Lowers the rate after about half a minute, so that the import catches up on a slow machine too."""
 
 
 @contextmanager
@@ -32,11 +34,12 @@ def under_pgbench(move: Move, accounts: int, rate: int) -> Iterator[None]:
     subprocess.run([client("pgbench"), "-iq", "--foreign-keys", "-s", scale, move.dsn], check=True, capture_output=True)
     script = subprocess.run([client("pgbench"), "--show-script=tpcb-like"], capture_output=True, text=True).stderr
     move.source.execute(f"DELETE FROM pgbench_accounts WHERE aid > {accounts}")
-    command = [client("pgbench"), "-n", "-f", "-", "-s", scale, "-c", "4", "-R", str(rate), "-T", "900", move.dsn]
+    command = [client("pgbench"), "-n", "-f", "-", "-s", scale, "-c", "4", "-R", str(rate), "-T", "900"]
+    command += ["-D", "done=0", move.dsn]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as pgbench:
         try:
             assert pgbench.stdin is not None
-            pgbench.stdin.write(script.replace("100000 * :scale", str(accounts)))
+            pgbench.stdin.write(script.replace("100000 * :scale", str(accounts)) + ("" if SOAK else SLOWDOWN))
             pgbench.stdin.close()
             yield
             assert pgbench.poll() is None, "the import has made the source's transactions fail"

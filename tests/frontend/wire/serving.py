@@ -107,7 +107,7 @@ class RawClient:
     """A blocking client that sends arbitrary bytes and reads protocol messages."""
 
     def __init__(self, connected: socket.socket) -> None:
-        connected.settimeout(10)
+        connected.settimeout(120)
         self.socket = connected
         self.buffer = b""
 

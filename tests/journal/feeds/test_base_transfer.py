@@ -36,7 +36,7 @@ from journal.log.event_segments import begin_log
 from journal.log.lookup import lsn_of
 from journal.runtime.replica import Replica
 from tests.journal.cluster import Cluster, put, reached, run
-from tests.journal.feeds.test_catch_up import BIG, Change, change, compact, member_of
+from tests.journal.feeds.test_catch_up import BIG, Change, change, compact, member_of, promote
 from tests.journal.log.test_event_log import DIRECTORY, append, filled
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.soak import soak
@@ -102,7 +102,7 @@ async def is_like_the_others(cluster: Cluster, replica: Replica) -> None:
     last = await cluster.commit(5001)
     await asyncio.wait_for(reached(replica, last.position), 30)
     assert list(replica.events.verify())[-1] == last.position
-    assert (await change(leader, Change.PROMOTE, member_of(cluster, 3))).committed
+    await promote(leader, member_of(cluster, 3))
     first = max(replica.events.first_position, leader.events.first_position)
     for events in zip(replica.events.read(first), leader.events.read(first), strict=False):
         assert events[0].hash == events[1].hash

@@ -73,6 +73,13 @@ async def change(leader: Replica, what: Change, member: Member) -> Verdict:
     return await asyncio.wait_for(future, 10)
 
 
+async def promote(leader: Replica, member: Member) -> None:
+    """Promote a learner. The leader may hear that it has caught up only after the test has seen that."""
+    while "has not caught up" in (verdict := await change(leader, Change.PROMOTE, member)).reason:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    assert verdict.committed, verdict
+
+
 def member_of(cluster: Cluster, number: int, **more: bool) -> Member:
     return Member(f"node-{number}", "127.0.0.1", cluster.ports[number], **more)
 
@@ -195,7 +202,7 @@ def test_joining_member_survives_a_crash_of_its_source_and_of_itself() -> None:
         assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
         last = await cluster.commit(1000)
         await asyncio.wait_for(reached(joining, last.position), 10)
-        assert (await change(leader, Change.PROMOTE, member_of(cluster, 3))).committed
+        await promote(leader, member_of(cluster, 3))
         last = await cluster.commit(1001)
         await cluster.agree(last.position)
         assert list(joining.events.verify())[-1] == last.position
@@ -284,7 +291,7 @@ def test_a_new_member_joins_is_promoted_and_the_old_one_removed(compacted: bool)
         assert not leader.membership.configuration.member("node-3").voter  # type: ignore[union-attr]
         await cluster.commit(100)
         await asyncio.wait_for(reached(joining, 41), 5)
-        assert (await change(leader, Change.PROMOTE, member_of(cluster, 3))).committed
+        await promote(leader, member_of(cluster, 3))
         assert leader.membership.configuration.voters == ["node-0", "node-1", "node-2", "node-3"]
         refused = await change(leader, Change.REMOVE, member_of(cluster, cluster.number_of(leader)))
         assert "transfer the leadership" in refused.reason
@@ -324,7 +331,7 @@ def test_from_one_voter_to_three() -> None:
             assert (await change(first, Change.ADD, member_of(cluster, number))).committed
             await cluster.commit(100 + number)
             await asyncio.wait_for(reached(joining, first.frontier.position), 5)
-            assert (await change(first, Change.PROMOTE, member_of(cluster, number))).committed
+            await promote(first, member_of(cluster, number))
         await cluster.crash(0, Loss.EVERYTHING)
         last = await cluster.commit(200)
         await cluster.start(0)
@@ -419,7 +426,7 @@ def test_voter_that_lost_its_disk_cannot_rejoin_directly() -> None:
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         await cluster.commit(2)
         await asyncio.wait_for(reached(again, 2), 10)
-        assert (await change(leader, Change.PROMOTE, member_of(cluster, number))).committed
+        await promote(leader, member_of(cluster, number))
         await cluster.agree(2)
 
     three(work)
