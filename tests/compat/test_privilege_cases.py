@@ -500,3 +500,24 @@ def test_drop_owned_and_reassign_owned_need_the_privileges_of_alter(boreal: Serv
         assert owner.run("DROP OWNED BY sec_group") == ([], None, frozenset())
         assert reader.values("TABLE o.secret") == [SECRET]
         assert reader.run("REASSIGN OWNED BY sec_group TO sec_reader").sqlstate == "42501"
+
+
+def test_a_condition_does_not_compute_a_column_of_a_hidden_row(boreal: Server, oracle: Oracle) -> None:
+    """PostgreSQL shows the secret in an error for most of these views, so it cannot be the judge."""
+    rows = "SELECT s::int AS n FROM o.t"
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin, reader = pair.connect(), pair.connect("sec_reader").boreal
+        admin.require(f"{SETUP}; CREATE TABLE o.t (who, s) AS VALUES (9, '{SECRET}'), (1, '1')")
+        for query in (
+            f"{rows} WHERE abs(who) = 1",
+            f"{rows} WHERE who = (SELECT min(a) FROM o.parent)",
+            f"{rows} JOIN o.parent ON a = who",
+            f"{rows} WHERE who IN (TABLE o.parent) GROUP BY 1",
+            f"SELECT 7 AS n UNION ALL {rows} WHERE who IN (TABLE o.parent)",
+            f"WITH c AS ({rows} WHERE who IN (TABLE o.parent)) SELECT DISTINCT n FROM c",
+        ):
+            admin.require(f"CREATE OR REPLACE VIEW o.v WITH (security_barrier) AS {query}; GRANT ALL ON o.v TO PUBLIC")
+            assert reader.values("SELECT n FROM o.v WHERE n = 1") == ["1"], query
+            assert reader.values("SELECT max((SELECT n FROM o.v WHERE n = a)) FROM generate_series(1, 2) a") == ["1"], (
+                query
+            )

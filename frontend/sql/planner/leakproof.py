@@ -76,6 +76,21 @@ def may_substitute(tree: object, replacements: dict[int, logical.Expression]) ->
     )
 
 
+def leaking_columns(plan: logical.Plan) -> set[int]:
+    """Return the ids of the columns that filter pushdown may replace with an expression that is not leakproof."""
+    found: set[int] = set()
+    for node in reversed([*walk.plans_in(plan)]):  # inputs first
+        if isinstance(node, logical.SetOperation):
+            sides = zip(node.columns, node.left.columns, node.right.columns, strict=True)
+            found.update([column.id for column, left, right in sides if left.id in found or right.id in found])
+        elif isinstance(node, logical.Project | logical.Aggregate):
+            values = node.expressions if isinstance(node, logical.Project) else node.keys
+            for column, value in zip(node.columns, values, strict=False):
+                if walk.references(value) & found or not is_leakproof(value):
+                    found.add(column.id)
+    return found
+
+
 def may_leak(node: object) -> bool:
     """Check whether this node itself can fail or reveal its operands other than through its result."""
     if isinstance(node, logical.Call):

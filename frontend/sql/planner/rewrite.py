@@ -33,7 +33,7 @@ from frontend.sql.planner.access_paths import filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
-from frontend.sql.planner.leakproof import is_leakproof, may_substitute, stable_operand
+from frontend.sql.planner.leakproof import is_leakproof, leaking_columns, may_substitute, stable_operand
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
 from frontend.types import oids
@@ -384,14 +384,18 @@ def _tests_own_conditions_first(plan: logical.Plan) -> bool:
 
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
     """Push conditions into a security barrier. Those that could leak hidden rows always stay above it."""
-    down, above = split(conditions, lambda item: _movable(item) and is_leakproof(item))
+    is_ordered = _tests_own_conditions_first(plan.input)
+    leaking = set() if is_ordered or not conditions else leaking_columns(plan.input)
+    down, above = split(
+        conditions, lambda item: _movable(item) and is_leakproof(item) and not references(item) & leaking
+    )
     for condition in list(above) if ENABLED.one_time_filters else ():
-        if (value := stable_operand(condition)) is not None:
+        if not references(condition) & leaking and (value := stable_operand(condition)) is not None:
             # The value is evaluated before any row is read, so its error reveals nothing. It can still fail later, if a
             # setting changes, and so must not be evaluated again for a hidden row.
             tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
             above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
-            (down if _tests_own_conditions_first(plan.input) else above).append(condition)
+            (down if is_ordered else above).append(condition)
     if isinstance(plan.input, logical.Scan | logical.PartitionedScan):
         both = conjunction([*conjuncts(plan.condition), *down])
         assert both is not None

@@ -29,6 +29,7 @@ from storage.catalog.objects import (
     Policy,
     Publication,
     Role,
+    Schema,
     Table,
     View,
 )
@@ -54,6 +55,8 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
         elif isinstance(item, Member):
             change_member_owner(environment, item, node.new_role)
         else:
+            if isinstance(item, Schema) and item.owner != new.oid:
+                environment.context.principal.require_database("C")
             environment.draft.put(owned_by(item, new.oid))
     return "REASSIGN OWNED"
 

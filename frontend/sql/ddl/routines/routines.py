@@ -254,7 +254,8 @@ def _check_types(types: Types, routine: Routine) -> None:
         raise unsupported("an event trigger function")
     if types.fact(routine.type).kind == "p" and routine.type not in (*results, *POLYMORPHIC):
         raise SqlError(code, f"{language} functions cannot return type {types.name(routine.type)}")
-    for oid in routine.signature:
+    others = [each.type for each in routine.parameters if each.type not in (routine.type, oids.RECORD, *POLYMORPHIC)]
+    for oid in (*routine.signature, *others):
         if oid in POLYMORPHIC and routine.is_standard_body:
             raise invalid("SQL function with unquoted function body cannot have polymorphic arguments")
         if types.fact(oid).kind == "p" and oid not in POLYMORPHIC and (oid != oids.RECORD or language == "SQL"):
