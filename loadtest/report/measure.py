@@ -15,7 +15,7 @@ from itertools import product
 from pathlib import Path
 from typing import TypeVar
 
-from loadtest import applications, bulk, compare, operators, shop, single_node, tpch
+from loadtest import applications, bulk, compare, operators, patterns, shop, single_node, tpch
 from loadtest.application_queries import QUERIES, Query
 from loadtest.builds import ROOT, wait_until_idle
 from loadtest.cpu_time import Times
@@ -64,6 +64,7 @@ def measure_all(*, quick: bool) -> Results:
         "tpcc": _tpcc(sizes, tpcc.QUICK if quick else Scale()),
         "applications": _applications(sizes, {"same": QUERIES}),
         "changing-texts": _applications(sizes, {"traced": QUERIES[::5], "new": QUERIES[::5]}),
+        "patterns": _patterns(sizes),
         "operators": _operators(sizes),
         "tpch": _tpch(sizes),
         "bulk": _bulk(sizes),
@@ -162,6 +163,12 @@ def _applications(sizes: Sizes, by_texts: Mapping[str, Sequence[Query]]) -> Iter
             for query in queries:
                 name = f"{_ORM_NAMES[query.mapper]}: {query.name}" + ("" if texts == "same" else f" ({texts})")
                 yield _elapsed(name, applications.measure_rounds(query, sides, sizes.rounds))
+
+
+def _patterns(sizes: Sizes) -> Iterator[Measurement]:
+    with loaded_servers("patterns", patterns.load) as targets:
+        for pattern in patterns.PATTERNS:
+            yield _elapsed(pattern.name, patterns.measure_rounds(pattern, targets, sizes.rounds))
 
 
 def _operators(sizes: Sizes) -> Iterator[Measurement]:

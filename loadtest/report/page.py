@@ -49,6 +49,13 @@ SECTIONS = {
         "Every fifth application query is repeated with another text each time. A traced statement ends in a new "
         "comment, and a table is created and dropped before each round. A new statement must be planned from scratch.",
     ),
+    "patterns": Section(
+        "Application patterns",
+        "One client runs common operations at which Boreal is weak, on tables of up to 10,000 rows. The parameters "
+        "change with each execution, so caches are not warm. A first-time statement has a new alias, so it is parsed "
+        "and planned from scratch, although Boreal reuses the compiled form of identical generated code. The other "
+        "statements are prepared. Both servers must return the same results.",
+    ),
     "operators": Section(
         "Ranges and operators",
         "One client runs the transaction of sysbench's `oltp_read_write`, and queries that apply an operator to each "
