@@ -86,6 +86,8 @@ class Switches:
             not volatile.
         unique_joins: a semi join is planned as an inner one, and a hash table holds single rows. A unique index or
             GROUP BY makes the join key unique.
+        single_row_plans: the planner tries no other join order and plans no sort once it has a plan that returns at
+            most one row. Each table is read by one value of a unique key, and the sort keys are plain columns.
         lateral_flattening: a LATERAL subquery becomes a plain join. Only its filter and select list are correlated; it
             is not volatile or a security barrier.
         parameterized_subplans: a union, grouping or join runs for each outer row, with the join conditions pushed into
@@ -128,6 +130,8 @@ class Switches:
             looks up one unique key; it calls no routine and does not use xmin.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
+        routed_locks: an inline INSERT locks only the partitions that its rows go to. It reads no table and calls no
+            routine, no foreign key references the table, and the partition is newer than its parents.
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
             which does not read them, and their keys are distinct.
         sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend
@@ -255,6 +259,7 @@ class Switches:
     hash_joins: bool = True
     index_joins: bool = True
     unique_joins: bool = True
+    single_row_plans: bool = True
     lateral_flattening: bool = True
     parameterized_subplans: bool = True
     deduplicated_semi_joins: bool = True
@@ -282,6 +287,7 @@ class Switches:
     exclusion_neighbors: bool = True
     single_row_changes: bool = True
     narrow_updates: bool = True
+    routed_locks: bool = True
     write_only_buffers: bool = True
     sorted_loads: bool = True
     derived_indexes: bool = True

@@ -332,8 +332,13 @@ _TEXT = TypeBehavior(
 
 
 def _with_length(type_name: str, fit: Callable[[str, int, bool], str]) -> TypeBehavior:
+    def decoder(typmod: int, context: Context) -> Decoder:
+        return decode_utf8 if typmod < _HEADER else lambda data: fit(decode_utf8(data), typmod, False)
+
     return replace(
         _TEXT,
+        text_decoder=decoder,
+        binary_decoder=decoder,
         input=lambda text, typmod, context: fit(text, typmod, False),
         receive=lambda data, typmod, context: fit(decode_utf8(data), typmod, False),
         apply_typmod=fit,

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 from typing import Literal, NamedTuple
+from uuid import uuid4
 
 import psycopg
 
@@ -207,6 +208,14 @@ def _traced(side: Side, chance: Random) -> None:
         side.session(query).execute(f"{query.text} /*traceparent='{chance.getrandbits(64):x}'*/".encode(), query.values)
 
 
+def _new_join(side: Side, chance: Random) -> None:
+    side.sessions[True].execute(
+        f"SELECT r.id AS c{uuid4().hex}, c.country, p.name, k.name FROM review r "
+        "JOIN customer c ON c.id = r.customer_id JOIN product p ON p.id = r.product_id "
+        "JOIN category k ON k.id = p.category_id WHERE r.id = 7 ORDER BY r.id LIMIT 1".encode()
+    )
+
+
 def _in_list(side: Side, chance: Random) -> None:
     items = ", ".join(map(str, chance.sample(range(1, 5000), chance.randint(10, 500))))
     side.sessions[True].execute(f"SELECT id, name FROM product WHERE id IN ({items})".encode())
@@ -348,6 +357,7 @@ WORKLOADS: dict[str, Workload] = {
         "average rating by country",
         "SELECT country, avg(rating) FROM review r JOIN customer c ON c.id = r.customer_id GROUP BY 1",
     ),
+    "single_row_plans": Workload("first-time join of four tables by key", _new_join),
     "lateral_flattening": sql(
         "LATERAL subquery with a selective filter",
         "SELECT p.name, r.rating FROM product p, LATERAL (SELECT rating FROM review "
@@ -414,6 +424,12 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE TABLE profile (id bigint PRIMARY KEY, visits int, data jsonb); "
         "CREATE INDEX ON profile USING gin (data); "
         "INSERT INTO profile SELECT id, 0, to_jsonb(c) FROM customer c WHERE id <= 1000",
+    ),
+    "routed_locks": sql(
+        "INSERT of one row into a table with 365 partitions",
+        "INSERT INTO daily VALUES (1, {product})",
+        "CREATE TABLE daily (day int, product_id int) PARTITION BY LIST (day)"
+        + "".join(f"; CREATE TABLE day_{n} PARTITION OF daily FOR VALUES IN ({n})" for n in range(365)),
     ),
     "write_only_buffers": script(
         "CREATE INDEX on an expression of 30,000 rows", "CREATE INDEX made ON review ((id % 977))", "DROP INDEX made"
@@ -532,6 +548,7 @@ SHARED_NODES = (
     "join_reordering literal_lifting recent_writes",
     "range_cache column_pages merged_frames",
     "index_joins plan_variants prepared_operands",
+    "single_row_plans routed_locks",
 )
 """Groups of switches that are off on one node together. No switch affects the workload of another one in its group.
 

@@ -248,6 +248,21 @@ def test_retry_at_sync_uses_the_plan_made_after_a_lock_wait(here_and_there: tupl
     assert value(here, "SELECT count(*) FROM pa WHERE n = 11") == 1
 
 
+def test_short_autocommit_writes_never_fail(
+    cluster: LocalCluster, here_and_there: tuple[Connection, Connection]
+) -> None:
+    """A commit is retried after the fast path, and also if a lock has sent the statement to the general path."""
+
+    def work(name: str) -> None:
+        with connect(cluster, name) as connection:
+            for _ in range(10):
+                connection.execute("UPDATE turns.t SET v = v + 1 WHERE id < 2", prepare=True)
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(work, [*full_nodes(cluster)] * 2))
+    eventually(lambda: value(here_and_there[0], "SELECT v FROM t") == 40)
+
+
 def test_single_statements_never_fail(cluster: LocalCluster, here_and_there: tuple[Connection, Connection]) -> None:
     """Two regions concurrently update one row, upsert the same keys, and add columns to the same table."""
     count = 15

@@ -102,6 +102,7 @@ CHANGES_CODE = {
     "hash_joins": "select 1 from u x join u y using (b)",
     "index_joins": "select t.b from u join t on t.id = u.a",
     "unique_joins": "select 1 from t join u on u.id = t.b",
+    "single_row_plans": "select t.s from u join t on t.id = u.a where u.id = 3 order by t.b, u.b",
     "lateral_flattening": "select q.a from u x, lateral (select a from u y where y.b = x.b) q",
     "inline_plans": "select a from u where id = 1",
     "shared_yields": "select t.b from u join t on t.a = u.a",
@@ -285,6 +286,7 @@ def test_every_switch_is_tested() -> None:
     tested_separately.append("storage_pushdown")  # It needs a gateway; see tests/cluster/test_pushdown.py.
     tested_separately += ["feed_shares", "feed_relays"]  # on a cluster, in tests/simulation/test_scale_out.py
     tested_separately.append("lock_leases")  # It needs a region; see tests/cluster/test_lock_leases.py.
+    tested_separately.append("routed_locks")  # See tests/frontend/transaction/test_partition_locks.py.
     assert sorted([*CHANGES_CODE, *WITNESSES, *tested_separately]) == sorted(optimizations.NAMES)
 
 

@@ -117,16 +117,15 @@ class PreparedBatch:
         self.tags = command_tags(planned.tag)
         self.counts_rows = planned.tag == "SELECT"
 
-    def may_run(self, in_block: bool) -> bool:
+    def may_run(self) -> bool:
         """Check whether to try the fast path for a statement whose amount of work has no fixed bound.
 
-        Return False if it has just proved too slow or does so repeatedly, or if it has side effects outside a
-        transaction block.
+        Return False if it has just proved too slow or does so repeatedly.
         """
         if self.was_long:
             self.was_long = False  # this is the same message, delivered again
             return False
-        return (in_block or not self.has_side_effects) and (self.planned.tries > 0 or self.planned.may_retry())
+        return self.planned.tries > 0 or self.planned.may_retry()
 
 
 def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], body: bytes) -> PreparedBatch | None:

@@ -57,7 +57,7 @@ from frontend.session.state.prepared import (
     wrong_count,
 )
 from frontend.session.state.replies import command_complete
-from frontend.session.state.runner import MustWait, TimeSliceExceeded
+from frontend.session.state.runner import MustWait, TimeSliceExceeded, drain
 from frontend.session.system.information import SessionInformation
 from frontend.settings.settings import IDENTITY, OF_CONNECTION, STANDARD_STRINGS, TRACK_STATEMENTS, definitions
 from frontend.sql.parser import ast
@@ -401,13 +401,18 @@ class Session(Client):
 
         def attempt() -> Generator[Signal, None, bytes]:
             nonlocal catalog, formats, planned, parameters
-            yield from ()
             if block.snapshot_catalog is not catalog:
                 catalog = block.snapshot_catalog
                 planned, parameters = self._plan_again(prepared, parameters)
                 if described:  # the result columns of a simple query may have changed
                     formats = planned.text_formats
-            rows = planned.compiled.run_inline(runner.prepare(runner.transaction_for(planned), parameters))
+            state = runner.prepare(runner.transaction_for(planned), parameters)
+            if planned.compiled.inline:
+                rows = planned.compiled.run_inline(state)
+            else:  # A short statement may take longer this time, or wait for a vector index.
+                rows = []
+                state.forget_memory()
+                yield from drain(planned.compiled.run(state), rows.extend)
             return self._answer(planned, rows, formats, described=described, before=before)
 
         def run() -> Generator[Signal, None, bytes]:
@@ -854,7 +859,7 @@ class Session(Client):
         elif block.state is not OPEN or (not permitted and self.reads.waits and transaction.is_read_committed):
             return None
         meter = self.meter
-        if (batch.is_short and not batch.may_run(in_block)) or (meter.has_budget and self.throttle.is_due()):
+        if (batch.is_short and not batch.may_run()) or (meter.has_budget and self.throttle.is_due()):
             return None
         self.context.statement_us = 0  # Hot path: `begin_statement`, inlined
         if not in_block:
@@ -901,6 +906,11 @@ class Session(Client):
         except TimeSliceExceeded:
             meter.seconds += perf_counter() - began
             batch.was_long = True
+            if not in_block and block.transaction is not None and not block.transaction.must_propose:
+                # The general path retries a commit only if its statement has begun the transaction.
+                if block.transaction.locked_keys:
+                    block.transaction.release_locks(0)
+                block.forget_unused_transaction()
             return None
         except BaseException as end:
             meter.seconds += perf_counter() - began

@@ -394,7 +394,7 @@ class Runner:
             return self._write_under_leases(planned, state)
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
-        transaction.depend(planned.relations)
+        transaction.depend(planned.inline_relations)
         return planned.compiled.run_inline(state)
 
     def _write_under_leases(self, planned: PlannedStatement, state: ExecutionState) -> Any:
@@ -413,7 +413,7 @@ class Runner:
         planned.lease_skips = LEASE_SKIPS
         meter = transaction.meter
         counted = meter.read, meter.written
-        transaction.depend(planned.relations)
+        transaction.depend(planned.inline_relations)
         try:
             rows = planned.compiled.run_inline(state)
         except SqlError:  # It is not final before the locks are confirmed.
@@ -470,6 +470,7 @@ class Runner:
         """
         transaction = state.transaction
         if transaction.has_remote_locks and planned.writes:  # A forked worker must not return to the message handlers.
+            planned.tries = 0
             raise TimeSliceExceeded if self.session.replies.worker_side is None else MustRetry
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)

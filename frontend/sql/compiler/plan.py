@@ -164,7 +164,9 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
     Args:
         ignore_scans: Assume that every table scan returns only a few rows.
     """
-    for item in walk.find(node, (logical.Plan, logical.CteDefinition, logical.Call, logical.SetReturningCall)):
+    if walk.contains(node, _NEVER_INLINE):
+        return False
+    for item in walk.find(node, (logical.Plan, logical.CteDefinition, logical.Call)):
         if isinstance(item, logical.Scan):
             if ignore_scans:
                 continue
@@ -174,8 +176,6 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
         elif isinstance(item, logical.Values):
             if item.repeated or len(item.rows) > INLINE_ROWS_MAX:
                 return False
-        elif isinstance(item, _NEVER_INLINE):
-            return False
         elif isinstance(item, logical.CteDefinition):
             if item.recursive_step is not None or (not item.modifies and walk.has_effects(item)):
                 return False

@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import partial
+from functools import cached_property, partial
 from struct import Struct
 from typing import Any, NamedTuple
 
@@ -125,13 +125,6 @@ class RowWriter:
     """Compiled functions that write the rows of one table.
 
     Attributes:
-        prepare(row, context): Computes the row's generated columns in place, and checks NOT NULL and CHECK.
-        insert(transaction, row, context): Prepares and stores a row, and returns its key. Raises 23505 for a duplicate.
-        store(transaction, row, context): Like `insert`, for a row that is already prepared.
-        delete(transaction, key, row): Deletes the row and its index entries.
-        insert_many(transaction, rows, context, row_kind=INSERT): Inserts a batch of rows, for COPY, bulk INSERT and
-            table rewrites (with `row_kind` MOVED).
-            It does not check exclusion constraints (see `stores_batches`).
         exclusions: The table's exclusion constraints, by the OIDs of their indexes.
         decode: Decodes stored bytes to a row.
         fits(row, context): For a partition that is written directly, checks whether the row is within its bound.
@@ -157,29 +150,47 @@ class RowWriter:
             bound.index.oid: Exclusion(target, bound, index_columns(bound)) for bound in others if bound.index.operators
         }
         self.fits = bound_test(target) if target.ancestors else None
-        module = Module(plain=True)
-        source = _WriterSource(self, module)
-        source.write_prepare()
-        source.write_store()
-        source.write_delete()
-        source.write_insert_many()
-        names = module.execute(f"writer of {self.table.name}")
-        self.prepare: Callable[..., None] = names["prepare"]
-        self.store: Callable[..., bytes] = names["store"]
-        self.insert: Callable[..., bytes] = names["insert"]
-        self.delete: Callable[..., None] = names["delete"]
-        self.insert_many: Callable[..., int] = names["insert_many"]
-        self.source = module.source()
         self._variants: dict[tuple[object, Hashable], Callable[..., Any]] = {}
 
-    def _variant(self, write: Callable[[_WriterSource, Any], None], argument: Hashable) -> Callable[..., Any]:
-        """Return the function that a method of `_WriterSource` generates for `argument`, compiling it on first use."""
-        found = self._variants.get((write, argument))
+    @cached_property
+    def prepare(self) -> Callable[..., None]:
+        """Return a function of (row, context) that computes generated columns, and checks NOT NULL and CHECK."""
+        return self._variant(_WriterSource.write_prepare)
+
+    @cached_property
+    def insert(self) -> Callable[..., bytes]:
+        """Return a function of (transaction, row, context) that prepares and stores a row, and returns its key.
+
+        It raises 23505 for a duplicate.
+        """
+        return self._variant(_WriterSource.write_store, "insert")
+
+    @cached_property
+    def store(self) -> Callable[..., bytes]:
+        """Return a function like `insert`, for a row that is already prepared."""
+        return self._variant(_WriterSource.write_store, "store")
+
+    @cached_property
+    def delete(self) -> Callable[..., None]:
+        """Return a function of (transaction, key, row, context) that deletes the row and its index entries."""
+        return self._variant(_WriterSource.write_delete)
+
+    @cached_property
+    def insert_many(self) -> Callable[..., int]:
+        """Return a function of (transaction, rows, context, row_kind=INSERT) that inserts a batch of rows.
+
+        Table rewrites pass MOVED. It does not check exclusion constraints (see `stores_batches`).
+        """
+        return self._variant(_WriterSource.write_insert_many)
+
+    def _variant(self, write: Callable[..., None], *arguments: Hashable) -> Callable[..., Any]:
+        """Return the function that a method of `_WriterSource` generates, compiling it on first use."""
+        found = self._variants.get((write, arguments))
         if found is None:
             source = _WriterSource(self, Module(plain=True))
-            write(source, argument)
-            names = source.module.execute(f"writer of {self.table.name}")
-            found = self._variants[write, argument] = names[source.expressions.function.name]
+            write(source, *arguments)
+            names = source.module.execute("writer")
+            found = self._variants[write, arguments] = names[source.expressions.function.name]
         return found
 
     @property
@@ -471,13 +482,14 @@ class _WriterSource:
     def _row_key(self, row: str, row_id: str = "transaction.next_row_id()") -> str:
         """Return the source of the row's key: the encoded primary key, or a hidden row id."""
         columns = row_key_columns(self.table)
+        storage = self.module.bind(self.storage, "storage")  # Without a literal, partitions share their compiled code.
         if not columns:
             pack = self.module.bind(_ROW_ID.pack, "pack")
-            return f"{pack}({self.storage}, 0, {row_id})"
+            return f"{pack}({storage}, 0, {row_id})"
         values = [f"{row}[{number - 1}]" for number in self.table.row_key]
         packer = key_ranges.integer_packer(columns[0]) if len(columns) == 1 else None
         if packer is not None:
-            return f"{self.module.bind(packer[0], 'pack')}({self.storage}, 0, {values[0]} + {packer[1]})"
+            return f"{self.module.bind(packer[0], 'pack')}({storage}, 0, {values[0]} + {packer[1]})"
         maker = self.module.bind(key_ranges.key_maker(prefix(self.storage, 0), columns), "make_key")
         return f"{maker}({', '.join(values)})"
 
@@ -561,30 +573,29 @@ class _WriterSource:
 
     # ── inserting ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def write_store(self) -> None:
+    def write_store(self, name: str) -> None:
         encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
-        for name in ("store", "insert"):
-            function = self._function(name, ["transaction", "row", "context=None"])
-            if name == "insert":
-                self._prepare(function, "row", None)
-            function.line(f"key = {self._row_key('row')}")
-            if self.table.row_key:
-                function.line(f"if transaction.find(key) is not None: {self._duplicate(None, [], 'row', 'key')}")
-            if self.writer.secondary or self.writer.inverted:
-                function.line("suffix = key[6:]")
-            puts = [(bound, *self._check_entry(function, bound)) for bound in self.writer.secondary]
-            self._exclude(function, self.writer.secondary, "row, context")
-            is_private = "" if self.table.row_key else ", True"  # No other transaction has the new row id.
-            function.line(f"transaction.put(key, {encode}(row), {INSERT}{is_private})")
-            for bound, entry, kind in puts:
-                with nullcontext() if bound.predicate is None else function.block(f"if {entry} is not None:"):
-                    function.line(f"transaction.put({entry}, suffix, {kind})")
-                    self._add_list(function, bound, f"[{entry}]", f"({kind}) == {UNIQUE_PUT}", _PUT_LIST)
-            for bound in self.writer.inverted:
-                items = self._items(function, bound, "row")
-                function.line(f"for item in {items}: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
-                self._add_list(function, bound, _with_suffix(items), "", _PUT_LIST)
-            function.finish("key")
+        function = self._function(name, ["transaction", "row", "context=None"])
+        if name == "insert":
+            self._prepare(function, "row", None)
+        function.line(f"key = {self._row_key('row')}")
+        if self.table.row_key:
+            function.line(f"if transaction.find(key) is not None: {self._duplicate(None, [], 'row', 'key')}")
+        if self.writer.secondary or self.writer.inverted:
+            function.line("suffix = key[6:]")
+        puts = [(bound, *self._check_entry(function, bound)) for bound in self.writer.secondary]
+        self._exclude(function, self.writer.secondary, "row, context")
+        is_private = "" if self.table.row_key else ", True"  # No other transaction has the new row id.
+        function.line(f"transaction.put(key, {encode}(row), {INSERT}{is_private})")
+        for bound, entry, kind in puts:
+            with nullcontext() if bound.predicate is None else function.block(f"if {entry} is not None:"):
+                function.line(f"transaction.put({entry}, suffix, {kind})")
+                self._add_list(function, bound, f"[{entry}]", f"({kind}) == {UNIQUE_PUT}", _PUT_LIST)
+        for bound in self.writer.inverted:
+            items = self._items(function, bound, "row")
+            function.line(f"for item in {items}: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
+            self._add_list(function, bound, _with_suffix(items), "", _PUT_LIST)
+        function.finish("key")
 
     def _exclude(
         self, function: Function, indexes: list[logical.BoundIndex], arguments: str, condition: str = ""

@@ -157,7 +157,7 @@ def _summarize(tree: object) -> _Summary:
     """Compute a summary, and keep it in the root if that is a plan or an expression."""
     nodes = _nodes(tree)
     classes = set(map(type, nodes))
-    ids = frozenset([item.id for item in nodes if type(item) is logical.ColumnRef])
+    ids = frozenset(map(_column_id, _instances(nodes, logical.ColumnRef)))
     has_volatile_call = not classes.isdisjoint(_CALLS) and "v" in map(_volatility, _instances(nodes, _CALLS))
     summary = _Summary(tuple(nodes[1:]), tuple(classes), ids, has_volatile_call)
     if isinstance(tree, Summarized):

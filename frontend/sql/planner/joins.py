@@ -230,6 +230,8 @@ class JoinPlanner(Estimates):
             plan = self._joined_from(self._begin(self.physical(first.plan), first.ids, parts), others, goal, least)
             if plan is not None and (cost := self.cost(plan).partial(goal.part)) < least:
                 best, least = plan, cost
+                if is_single_lookup(plan):
+                    break
         assert best is not None
         if least > SEARCHED_COST_MIN and FEW_RELATIONS <= len(relations) <= SEARCHED_RELATIONS_MAX:
             best = (self._searched(relations, parts, goal, least) if ENABLED.join_search else None) or best
@@ -593,6 +595,16 @@ def equalities(
                 continue
         residual.append(condition)
     return left_keys, right_keys, types, residual
+
+
+def is_single_lookup(plan: logical.Plan) -> bool:
+    """Check whether a physical plan returns at most one row, because it looks up one unique key in each table."""
+    if isinstance(plan, logical.Filter | logical.Project):
+        return is_single_lookup(plan.input)
+    if isinstance(plan, NestedLoop):
+        return plan.kind not in ("right", "full") and is_single_lookup(plan.right) and is_single_lookup(plan.left)
+    path = plan.path if isinstance(plan, logical.Scan) else None
+    return isinstance(path, AccessPath) and path.unique and path.ordered and ENABLED.single_row_plans
 
 
 def is_single(node: logical.Plan, estimates: Estimates) -> bool:

@@ -57,6 +57,7 @@ from frontend.sql.planner.joins import (
     equalities,
     flatten_inner_joins,
     is_single,
+    is_single_lookup,
     usable,
 )
 from frontend.sql.planner.leakproof import is_leakproof, may_leak, may_substitute
@@ -589,7 +590,10 @@ class Planner(JoinPlanner):
         `wanted` is the number of rows that will be read, or None for all.
         """
         keys = self.expressions(node.keys)
-        best: logical.Plan = replace(node, input=self.physical(node.input), keys=keys)
+        source = self.physical(node.input)
+        if is_single_lookup(source) and all(isinstance(key.expression, logical.ColumnRef) for key in keys):
+            return source
+        best: logical.Plan = replace(node, input=source, keys=keys)
         if all(isinstance(key.expression, logical.Constant | logical.ParameterRef) for key in node.keys):
             return best
         part = 1.0 if wanted is None else min(wanted / max(self.rows(best), 1.0), 1.0)

@@ -474,7 +474,6 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
         kind = "inner" if kind == "left" else "right"
     if kind in ("right", "full") and any(_rejects_null(item, left_ids) for item in strict):
         kind = "inner" if kind == "right" else "left"
-    plan = replace(plan, kind=kind)
     own = conjuncts(plan.condition)
     to_left: list[logical.Expression] = []
     to_right: list[logical.Expression] = []
@@ -515,7 +514,7 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
         to_left, to_right = [*to_left, *for_left], [*to_right, *for_right]
     left = push(plan.left, to_left)
     right = push(plan.right, to_right)
-    return filtered(replace(plan, left=left, right=right, condition=conjunction(stay)), above)
+    return filtered(replace(plan, kind=kind, left=left, right=right, condition=conjunction(stay)), above)
 
 
 def _implied(

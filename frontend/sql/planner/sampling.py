@@ -218,9 +218,8 @@ class KnownColumn:
         keys = common if self._hashing is None else [self._hashing(value) for value in common]
         self._common = dict(zip(keys, statistics.frequencies, strict=True))
         order = self._order or unchanged
-        self._ordered_common = [
-            (order(value), share) for value, share in zip(common, statistics.frequencies, strict=True)
-        ]
+        ordered = sorted(zip(map(order, common), statistics.frequencies, strict=True))
+        self._common_keys, self._common_shares = [key for key, _ in ordered], [share for _, share in ordered]
         self._rest = max(1.0 - self.nulls - sum(statistics.frequencies), 0.0)
         self._bounds = [order(value) for value in bounds]
         collator = collator_of(column.locale)
@@ -262,13 +261,9 @@ class KnownColumn:
         order = self._order or unchanged
         from_key = None if low is None else order(low)
         to_key = None if high is None else order(high)
-        share = sum(
-            [
-                frequency
-                for value, frequency in self._ordered_common
-                if (from_key is None or value >= from_key) and (to_key is None or value <= to_key)
-            ]
-        )
+        first = None if from_key is None else bisect_left(self._common_keys, from_key)
+        last = None if to_key is None else bisect_right(self._common_keys, to_key)
+        share = sum(self._common_shares[first:last])
         if len(self._bounds) > 1:
             bins = len(self._bounds) - 1
             begin = 0.0 if from_key is None else self._position(from_key, bisect_left(self._bounds, from_key))

@@ -108,6 +108,18 @@ def test_waits_for_table_locks(node: Server, connection: Connection) -> None:
     assert connection.execute("SELECT sum(c) FROM brief WHERE a = 0 AND b < 9").fetchone() == (3,)
 
 
+def test_autocommit_writes_are_applied_once_or_not_at_all(node: Server) -> None:
+    change = "UPDATE brief SET c = c + 1 + 0 / (b - %s) WHERE a = 1 AND b < %s"
+    with node.connect(prepare_threshold=0) as db:
+        for limit in (30, 30, 6000, 30):
+            assert db.execute(change, (-1, limit)).rowcount == limit // 3
+            with pytest.raises(psycopg.errors.DivisionByZero):
+                db.execute(change, (28, 30))
+    with node.connect() as db:  # It would wait for a lock that an abandoned attempt has left behind.
+        assert db.execute("SELECT sum(c) FROM brief WHERE a = 1").fetchone() == (2030,)
+        db.execute("UPDATE brief SET c = 0 WHERE a = 1 AND c > 0")
+
+
 def test_errors_are_reported_as_on_the_general_path(connection: Connection) -> None:
     query = "SELECT 1 / (b - %s) FROM brief WHERE a = 0 AND b < 9"
     assert len(connection.execute(query, (1,)).fetchall()) == 3
@@ -155,4 +167,4 @@ def test_a_plan_that_was_long_is_tried_again() -> None:
     batch = PreparedBatch(Mock(), 0)
     batch.planned = PlannedStatement.__new__(PlannedStatement)
     batch.planned.tries, batch.planned.skips = 0, SKIPS_MAX
-    assert [batch.may_run(False) for _ in range(SKIPS_MAX + 2)] == [False] * SKIPS_MAX + [True, True]
+    assert [batch.may_run() for _ in range(SKIPS_MAX + 2)] == [False] * SKIPS_MAX + [True, True]
