@@ -29,7 +29,7 @@ from journal.event import Event, Outcome, Proposal, Verdict, decode_proposal
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, Kind, Result
+from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
 from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower
@@ -82,6 +82,7 @@ class JournalClient:
         self._barriers_count = 0
         self.propose, self.propose_large = self._commits.propose, self._commits.propose_large
         links.on_change, links.on_status, links.on_tick = self._on_change, follower.on_status, follower.on_tick
+        endpoint.serve(messages.BARRIER, self._serve_barrier)
 
     # ---- members ----------------------------------------------------------------------------------------------------
 
@@ -123,7 +124,7 @@ class JournalClient:
         logger.info("using the journal member %s", channel.name)
         if former is not None:
             former.send(messages.UNFOLLOW, 0)
-        self._follower.relays.detach()
+        self._follower.relays.close()  # a relay confirms barriers only for the followers of its own member
         self._follower.resume()
         for callback in self.on_connected:
             self.lifetime.loop.call_soon(callback, channel)
@@ -339,11 +340,20 @@ class JournalClient:
                 loop.call_soon(self._start_barrier, self._reads)
         self._reads.append(callback)
 
+    def _serve_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
+        """Confirm the barrier of a follower below like a read of this node: by a request that has yet to be sent."""
+        self.barrier(lambda refusal: reply(Confirmed(refusal, self.frontier.position, self._follower.closed_us)))
+
     def _start_barrier(self, reads: list[ReadCallback]) -> None:
         if reads is self._reads and reads:
             self._reads = []
             self._barriers_count += 1
-            self._ask_barrier(reads, self.lifetime.loop.time() + LEADER_SECONDS_MAX)
+            deadline = self.lifetime.loop.time() + LEADER_SECONDS_MAX
+            if (relay := self._links.relay) is None or (member := self._follower.channel) is None:
+                self._ask_barrier(reads, deadline)
+            else:
+                done = partial(self._on_barrier, reads, deadline, member)
+                self._follower.relays.ask_barrier(relay, done, partial(self._ask_barrier, reads, deadline))
 
     def _ask_barrier(self, reads: list[ReadCallback], deadline: float) -> None:
         channel = self._follower.channel

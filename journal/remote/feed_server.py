@@ -256,6 +256,7 @@ class FeedServer:
             news.fragment = txid, has.get(txid, 0), self._fragment(index, reader.share)
         if lacking or news.ended:
             reader.wants_fragment = None
+            reader.heard_at = self._lifetime.loop.time()  # below a relay, it has had no reason to ask for anything
             reply(news)
 
     # ---- reading the event log --------------------------------------------------------------------------------------

@@ -36,7 +36,7 @@ from journal.event import NO_PROVENANCE, Event, Write, decode_writes
 from journal.remote import messages
 from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.remote.links import TICK_SECONDS, Links
-from journal.remote.messages import Delivery, Page, Publish, Read, Staged, Status
+from journal.remote.messages import Delivery, Page, Publish, Read, RelayedStatus, Staged, Status
 from journal.remote.relays import RelayLinks
 from journal.remote.shares import EVERYTHING, Interest, decode_events, events_in
 from journal.runtime.lifecycle import Lifetime
@@ -119,6 +119,7 @@ class Follower:
         endpoint.serve(messages.DELIVERY, self._on_delivery)
         endpoint.serve(messages.EVENTS, self._on_events)
         endpoint.serve(messages.PUBLISH, self._on_publish)
+        endpoint.serve(messages.RELAYED_STATUS, self._on_relayed_status)
 
     def subscribe(
         self,
@@ -266,6 +267,14 @@ class Follower:
         self.expect(self._links.channel, status.position, status.closed_us)
         if self._subscriber is not None and self._live is None and self._links.is_removed(self.frontier.position + 1):
             self._lifetime.fail(_removed(self.frontier.position + 1))
+
+    def _on_relayed_status(self, channel: Channel, message: RelayedStatus, reply: Reply) -> None:
+        member = self._links.channel
+        if member is not None and member.name == message.member and channel in (member, self.relays.relay):
+            self.relays.forward_status(message)
+            # A follower that stages rows keeps asking, because the member waits only for those that it hears from.
+            if channel is not member and not self._fragments:
+                self._links.take_relayed(channel, message.status)
 
     def expect(self, channel: Channel | None, position: int, closed_us: int = 0) -> bool:
         """Check whether the subscriber has the position that a reply on `channel` named, and otherwise catch up."""
@@ -491,7 +500,7 @@ class Follower:
 
     def stop(self) -> None:
         """End all waits, and stop relaying."""
-        self.relays.stop()
+        self.relays.close()
         self._end_waits(lambda position, deadline: True, is_reached=False)
 
     def _end_waits(self, is_due: Callable[[int, float], bool], *, is_reached: bool) -> None:

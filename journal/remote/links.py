@@ -1,7 +1,8 @@
 """A client's channels to the journal's members, and its choice of the one that it uses.
 
 The client keeps a channel open to every member but the witnesses, and asks each for its status. A change of members
-therefore needs no connection setup, and requests that are open at the former member can still be answered there.
+therefore needs no connection setup, and requests that are open at the former member can still be answered there. A
+client whose relay passes the current member's status on (`journal.remote.relays`) asks only every five seconds.
 
 Among the members that are ready and have the events that the client needs, it prefers those of its own region, then
 those that do not lead, then the first by name. The clients of a region thus use the same member, and a storage node
@@ -27,7 +28,11 @@ TICK_SECONDS = 0.2
 SILENT_TICKS = 6
 """A member that has not answered for this many ticks is not ready. A pause of this process counts as one tick."""
 
+RELAYED_TICKS = 2
+"""For how many ticks a status from the relay replaces a request."""
+
 _STANDBY_TICKS = 5
+_RELAYED_STANDBY_TICKS = 25
 _RECONNECT_SECONDS_MAX = 0.5
 
 
@@ -79,7 +84,8 @@ class Links:
         self._lifetime = lifetime
         self._seeds = {peer.name: peer for peer in members}  # their addresses override the configuration's
         self._current: Link | None = None
-        self._ticks = 0
+        self._relay: Channel | None = None
+        self._ticks = self._refreshed_tick = self._relayed_tick = 0
         self.all: dict[str, Link] = {}
         self.channel: Channel | None = None
         self.status: Status | None = None
@@ -108,6 +114,12 @@ class Links:
     def is_ready(self) -> bool:
         """Check whether the current member answers and is in contact with a quorum."""
         return self._current is not None and self._current.channel is self.channel and self._current.is_ready
+
+    @property
+    def relay(self) -> Channel | None:
+        """Return the channel to the relay if that keeps passing on the current member's status, otherwise None."""
+        relay = self._relay
+        return None if relay is None or relay.is_closed or self._ticks - self._relayed_tick > RELAYED_TICKS else relay
 
     @property
     def problems(self) -> str:
@@ -143,6 +155,13 @@ class Links:
         for link in self.all.values():
             self._ask(link)
 
+    def take_relayed(self, relay: Channel, status: Status) -> None:
+        """Adopt a status of the current member that came from a relay, unless a later one has arrived first."""
+        link = self._current
+        if link and (known := link.status) and (known.position, known.closed_us) <= (status.position, status.closed_us):
+            self._relay, self._relayed_tick = relay, self._ticks
+            self._take(link, status)
+
     def _add(self, peer: Peer) -> None:
         link = self.all[peer.name] = Link(peer)
         link.task = self._lifetime.spawn(self._keep_connected(link))
@@ -176,7 +195,11 @@ class Links:
             link.channel.request(STATUS, 0, partial(self._on_status, link))
 
     def _on_status(self, link: Link, status: Status | None) -> None:
-        link.unanswered_ticks, link.status = None, status
+        link.unanswered_ticks = None
+        self._take(link, status)
+
+    def _take(self, link: Link, status: Status | None) -> None:
+        link.status = status
         if status is None or not self._lifetime.running:
             link.problem = "it does not answer"
             return
@@ -220,8 +243,10 @@ class Links:
                     link.problem = "it does not answer"
         self._choose()
         self.lost_ticks = 0 if self.is_ready else self.lost_ticks + 1
-        if self.lost_ticks or self._ticks % _STANDBY_TICKS == 0:
+        standby_ticks = _STANDBY_TICKS if self.relay is None else _RELAYED_STANDBY_TICKS
+        if self.lost_ticks or self._ticks - self._refreshed_tick >= standby_ticks:
+            self._refreshed_tick = self._ticks
             self.refresh()
-        elif self._current is not None:
+        elif self._current is not None and self.relay is None:
             self._ask(self._current)
         self.on_tick()

@@ -134,6 +134,14 @@ class Delivery(msgspec.Struct, array_like=True, gc=False):
     below: msgspec.Raw
 
 
+class RelayedStatus(msgspec.Struct, array_like=True):
+    """The status of the named member, for all that are below a follower. `below` is that of the follower's `Route`."""
+
+    member: str
+    status: Status
+    below: msgspec.Raw
+
+
 class Publish(msgspec.Struct, array_like=True):
     """The commit of a large transaction, for a client that may have staged its rows.
 
@@ -204,13 +212,13 @@ class Answer(msgspec.Struct, Generic[Found], array_like=True, frozen=True):
 
 # Answered by `journal.remote.port`.
 STATUS = Kind[int, Status]("journal.status")
-BARRIER = Kind[int, Confirmed]("barrier")
+BARRIER = Kind[int, Confirmed]("barrier")  # also answered by relays
 PROPOSE = Kind[Proposal, Decided]("propose")
 STAGE = Kind[list[Fragment], Decided]("journal.stage")  # COMMITTED once they are in the log
 ABANDON = Kind[int, None]("journal.abandon")  # transaction id
 RESOLVE = Kind[int, tuple[TransactionStatus, int]]("journal.resolve")  # transaction id -> status, position
 
-# Answered by `journal.remote.feed_server`, which sends the last three.
+# Answered by `journal.remote.feed_server`, which sends the last four.
 COMMIT_TS = Kind[int, int]("journal.commit_ts")  # position -> commit timestamp, `REMOVED` or `ABSENT`
 READ = Kind[Read, Page]("journal.read")
 UNFOLLOW = Kind[int, None]("journal.unfollow")
@@ -218,6 +226,7 @@ FRAGMENT = Kind[dict[int, int], Staged]("journal.fragment")  # {id: fragments}; 
 EVENTS = Kind[list[Event], None]("events")
 PUBLISH = Kind[Publish, None]("journal.publish")
 DELIVERY = Kind[Delivery, None]("journal.delivery")  # also sent by relays
+RELAYED_STATUS = Kind[RelayedStatus, None]("journal.relayed_status")  # the same
 
 # Answered by followers (`journal.remote.relays`), with whether the connection to the relay stands.
 ATTACH = Kind[Peer, bool]("journal.attach")  # from the member, which names a relay

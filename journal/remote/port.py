@@ -114,7 +114,8 @@ class MemberPort:
             self._probed_at = now
             self._ask_quorum(probed, for_client=bool(self.feed.followers))
         if not waits:
-            reply(self._status())
+            reply(status := self._status())
+            self.feed.trees.announce(channel, self._endpoint.name, status)
 
     def _status(self) -> Status:
         replica = self._replica

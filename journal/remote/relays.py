@@ -8,10 +8,14 @@ The member alone knows the trees (`RelayTrees`), and divides the events (`journa
 the route and the shares of a whole subtree. A relay (`RelayLinks`) therefore decodes no event and keeps nothing but its
 connections, and it can lose or delay a batch, but not change one.
 
-A follower starts directly below the member, and is moved only after it has connected to its relay. Its requests, and
+A follower starts directly below the member, and is moved only after it has connected to its relay. Its proposals, and
 the messages about large transactions, still use its own channel to the member. The member's replies name its frontier,
 so the follower notices a relay that is late, and returns to the member (`journal.remote.follower`). So does everything
 below that relay.
+
+The status that the top of a subtree asks for is passed down along the same routes. While a follower receives it, it
+rarely asks the members for theirs (`journal.remote.links`), and sends its barriers to its relay, which combines them
+with its own (`journal.remote.client`).
 
 Hot path: `deliver` runs once per batch for each follower. Measured by tests/journal/remote/bench_feed.py.
 """
@@ -29,7 +33,18 @@ from msgspec import Raw
 
 from journal.configuration import Peer
 from journal.remote.channel import Channel, Endpoint, Reply, encode
-from journal.remote.messages import ADOPT, ATTACH, DELIVERY, Delivery, Route
+from journal.remote.messages import (
+    ADOPT,
+    ATTACH,
+    BARRIER,
+    DELIVERY,
+    RELAYED_STATUS,
+    Confirmed,
+    Delivery,
+    RelayedStatus,
+    Route,
+    Status,
+)
 from journal.remote.shares import COMMON, Divider, HotKeys, Interest
 from journal.runtime.lifecycle import Lifetime
 
@@ -43,7 +58,10 @@ DIRECT_SECONDS = 10.0
 """For this long after a relay was late or unreachable, it and the follower that said so get no new place."""
 
 RESPONSIVE_SECONDS = 0.75
-"""A follower asks for the member's status several times within this period, unless it is stalled."""
+"""A follower asks for the member's status several times within this period, unless it is stalled or has a relay."""
+
+BARRIER_SECONDS_MAX = 0.25
+"""How long a relay may take to confirm a barrier. This includes the member's round trip to the leader's region."""
 
 _ATTACH_SECONDS_MAX = 1.0
 
@@ -139,9 +157,15 @@ class RelayTrees:
             relay.below.append(place)
             channel.request(ATTACH, relay.address, partial(self._on_attached, place, relay))
 
+    def announce(self, channel: Channel, member: str, status: Status) -> None:
+        """Send a status down a follower's subtree, if it has one and the member feeds it."""
+        if (place := self.places.get(channel)) is not None and place.below and place in self.direct:
+            channel.send(RELAYED_STATUS, RelayedStatus(member, status, dict(self.plan()[1])[channel].below))
+
     def _is_fit(self, place: _Place) -> bool:
         now = self._loop.time()
-        return place.address is not None and place.direct_until <= now <= place.heard_at + RESPONSIVE_SECONDS
+        is_stalled = place in self.direct and now > place.heard_at + RESPONSIVE_SECONDS
+        return place.address is not None and place.direct_until <= now and not is_stalled
 
     def _vacancy(self, place: _Place) -> _Place | None:
         """Return the highest relay with room for a follower, or None if the member is to feed it."""
@@ -203,6 +227,7 @@ class RelayLinks:
         self._on_lost = on_lost
         self._below: dict[tuple[str, int], Channel] = {}  # by name and port
         self._attaching: asyncio.Task[None] | None = None
+        self._direct_until = 0.0  # the event loop time until which barriers go to the member
         self.relay: Channel | None = None
         self.address: Peer | None = None
         endpoint.serve(ATTACH, self._on_attach)
@@ -215,19 +240,44 @@ class RelayLinks:
             if channel is not None and deliver(channel, route, delivery.after, delivery.shares):
                 channel.flush()
 
+    def forward_status(self, message: RelayedStatus) -> None:
+        """Pass a status on."""
+        for route in _decode_routes(message.below):
+            if (channel := self._below.get((route.name, route.port))) is not None:
+                channel.send(RELAYED_STATUS, RelayedStatus(message.member, message.status, route.below))
+
     def detach(self) -> None:
         """Stop listening to the relay."""
         channel, self.relay = self.relay, None
         if channel is not None:
             channel.close()
 
-    def stop(self) -> None:
+    def close(self) -> None:
         """Close all channels, so that the followers below do not wait for this node."""
         if self._attaching is not None:
             self._attaching.cancel()
         self.detach()
         for channel in self._below.values():
             channel.close()
+
+    def ask_barrier(self, relay: Channel, done: Callable[[Confirmed], None], ask_member: Callable[[], None]) -> None:
+        """Pass the relay's confirmation of a barrier to `done`, or call `ask_member` if there is none in time."""
+        loop = self._lifetime.loop
+        if loop.time() < self._direct_until:
+            ask_member()
+            return
+
+        def replied(reply: Confirmed | None) -> None:
+            timer.cancel()
+            relay.forget(number)
+            if reply is not None and reply.refusal is None:
+                done(reply)
+            else:
+                self._direct_until = loop.time() + DIRECT_SECONDS
+                ask_member()
+
+        number, timer = relay.request(BARRIER, 0, replied), loop.call_later(BARRIER_SECONDS_MAX, replied, None)
+        relay.flush()
 
     def _on_adopt(self, channel: Channel, port: int, reply: Reply) -> None:
         if self._lifetime.running:

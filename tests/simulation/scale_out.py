@@ -40,7 +40,7 @@ from journal.event import Event, Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
 from journal.remote.channel import encode
-from journal.remote.client import EventsUnavailable
+from journal.remote.client import EventsUnavailable, JournalClient
 from journal.remote.follower import Follower
 from journal.remote.relays import RelayLinks
 from journal.remote.shares import WITHHELD, Divider
@@ -85,6 +85,7 @@ LIMITS: dict[str, tuple[float, ...]] = {
     "storage.ranges.storage_node.TICK_SECONDS": (0.25,),
     "storage.ranges.storage_node.UNWANTED_SECONDS": (0.5, 2.0),
     "storage.ranges.system_view.PIECE_VERSIONS": (10, 1000),
+    "deploy.node.readiness.INTERVAL_SECONDS": (0.02, 0.5),  # the barriers of storage nodes pass several relays
 }
 """Constants of the production code, and the values from which a seed picks."""
 
@@ -94,6 +95,12 @@ FEED_COUNTS: dict[str, tuple[type, str, Callable[..., object]]] = {
         Follower,
         "_on_delivery",
         lambda self, channel, *_: channel is self.relays.relay and not self._has_rows,
+    ),
+    "barriers relayed": (JournalClient, "_serve_barrier", lambda *_: True),
+    "barriers that avoided a relay": (
+        RelayLinks,
+        "ask_barrier",
+        lambda self, *_: self._lifetime.loop.time() < self._direct_until,
     ),
     "relays left": (Follower, "_leave_relay", lambda self: self.relays.relay),
     "large events that overtook a relay": (
@@ -176,6 +183,8 @@ class JournalClientNode(SimulatedNode):
 
     async def _start(self, part: Client, process: Process) -> None:
         await part.start()
+        checked: Any = part
+        checked.client.barrier = checked.readiness._barrier = partial(self._barrier, part.client.barrier, part)
         if isinstance(part, GatewayClient):
             sql = _Sql(part, WireLimits(), has_tls=False)
             journal: Any = sql.services.backend.journal
@@ -187,6 +196,17 @@ class JournalClientNode(SimulatedNode):
         part.run()
         self.part, self.started = part, True
         self.cluster.trace(self.name, f"serves from position {part.position}")
+
+    def _barrier(self, barrier: Any, part: Client, callback: Any) -> None:
+        """Check that a barrier covers all that any member had applied, and so could have acknowledged, before it."""
+        position = self._scale_out.position
+
+        def confirmed(refusal: Verdict | None) -> None:
+            if refusal is None and part.position < position:
+                self.cluster.unexpected(f"{self.name} passed a barrier without the earlier commit {position}")
+            callback(refusal)
+
+        barrier(confirmed)
 
     def _propose(self, propose: Any, view: StorageView, proposal: Proposal, callback: Any) -> None:
         """Check that a commit is answered only when this gateway has its event."""
@@ -243,7 +263,7 @@ class ScaleOut:
 
     Attributes:
         members: The journal part of each member that is running and is no witness, by name.
-        range_map: The newest range map that any member has had.
+        position, range_map: The newest position and range map that any member has had.
         on_map: Called with the former map and the new one.
         has_raised_limits: Whether the placer allows much larger and busier ranges, so that it merges those in use.
     """
@@ -285,7 +305,7 @@ class ScaleOut:
         self.range_map = RangeMap()
         self.on_map: Any = lambda before, after: None
         self.has_raised_limits = False
-        self._map_position = 0
+        self.position = 0
         self._processes: dict[str, Process] = {}
         self._fsynced_lsn = {node.name: 0 for node in cluster.members}
         self._events: list[Event] = []
@@ -402,8 +422,8 @@ class ScaleOut:
             self.members[node.name] = member
 
     def _follow_map(self, view: StorageView) -> None:
-        if view.frontier.position > self._map_position:
-            self._map_position = view.frontier.position
+        if view.frontier.position > self.position:
+            self.position = view.frontier.position
             before, self.range_map = self.range_map, RangeMap.read(view.store, view.snapshot)
             if before.ranges != self.range_map.ranges:
                 self.on_map(before, self.range_map)
@@ -453,8 +473,8 @@ class ScaleOut:
             ]:
                 return f"{node.name} has other views than the map names"
         for name, view in self._views():
-            if view.frontier.position != self._map_position or view.store.layers:
-                return f"{name} is at {view.frontier.position} in {view.bounds}, not at {self._map_position}"
+            if view.frontier.position != self.position or view.store.layers:
+                return f"{name} is at {view.frontier.position} in {view.bounds}, not at {self.position}"
         for node in self.gateways:
             if node.sql is not None and any(not job.is_over for job, _ in node.sql.services.index_builds.jobs()):
                 return "an index is being built"

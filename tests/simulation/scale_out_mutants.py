@@ -22,6 +22,7 @@ from deploy.node.client import Client
 from journal.remote.client import JournalClient
 from journal.remote.commits import Commits
 from journal.remote.follower import Follower
+from journal.remote.messages import Confirmed
 from journal.remote.shares import WITHHELD
 from storage.before_images import RemoteBeforeImages
 from storage.encoding.bounds import SYSTEM_KEYS
@@ -107,6 +108,21 @@ def _answer_at_verdict(original: Function) -> Function:
 
 def _skip_barrier(original: Function) -> Function:
     return lambda self, callback: self.lifetime.loop.call_soon(callback, None)
+
+
+def _confirm_at_relay(original: Function) -> Function:
+    return lambda self, channel, _, reply: reply(Confirmed(None, self.frontier.position))
+
+
+def _join_sent_barrier(original: Function) -> Function:
+    def serve(self: Any, *request: Any) -> None:
+        original(self, *request)
+        for _, done in self._links.channel._open.values():
+            if getattr(done, "func", None) == self._on_barrier:
+                done.args[0].append(self._reads.pop())
+                return
+
+    return serve
 
 
 def _read_newest(original: Function) -> Function:
@@ -240,6 +256,17 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
     ),
     "4_no_barrier": _mutant(
         "a strong read takes the gateway's frontier as it is", JournalClient, "barrier", _skip_barrier, LAGGING, seed=3
+    ),
+    "4_relay_confirms": _mutant(
+        "a relay confirms a barrier without asking", JournalClient, "_serve_barrier", _confirm_at_relay, LAGGING
+    ),
+    "4_relay_joins_sent": _mutant(
+        "a relay adds a barrier to one that it has sent",
+        JournalClient,
+        "_serve_barrier",
+        _join_sent_barrier,
+        LAGGING,
+        seed=4,
     ),
     "4_read_newest": _mutant("a storage node reads at its own frontier", ReadServer, "_get", _read_newest, LAGGING),
     "5_no_hold": _mutant(

@@ -57,7 +57,7 @@ COVERED = (
 """What must occur in every slice of seeds."""
 
 SHARED = ("fragments divided", "values withheld", "interests widened")
-RELAYED = ("batches relayed",)
+RELAYED = ("batches relayed", "barriers relayed")
 
 
 def _run(seeds: range) -> Counter[str]:

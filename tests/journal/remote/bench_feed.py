@@ -2,9 +2,9 @@
 
 The first table gives the cost of each step in one process, without sockets, in batches of 100. Half of the followers
 are storage nodes, and each key has two replicas. The second table comes from one member in a process of its own, with
-all followers in this process: the member's CPU time and output for dividing and sending each batch, and its CPU time
-for each status request of an idle follower, with the keep-alive frames. Transactions are those of `bench_port`, and
-there is no TLS.
+all followers in this process: the member's CPU time and output for dividing and sending each batch; its status requests
+and CPU time in each second in which the followers are idle, with the keep-alive frames; and its requests and CPU time
+when every gateway needs one read barrier. Transactions are those of `bench_port`, and there is no TLS.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ import uvloop
 
 from deploy.node.process import tune_garbage_collection
 from journal.adjudication.adjudicator import Adjudicator
+from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.event import Event
-from journal.remote import follower, links, relays
+from journal.remote import follower, links, messages, relays
 from journal.remote.channel import Endpoint, Kind
 from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
@@ -36,19 +37,22 @@ from tests.journal.cluster import free_ports
 
 
 class Use(NamedTuple):
-    """A member's CPU time in all and for the feed, the feed's size, and how many followers the member feeds itself."""
+    """A member's CPU time in all and for the feed, the feed's size, its direct followers, and their requests."""
 
     seconds: float
     feed_seconds: float
     feed_bytes: int
     batches_count: int
     direct_count: int
+    statuses_count: int
+    barriers_count: int
 
 
 USE = Kind[int, Use]("use")
 
 BATCHES = 200
-TICK_SECONDS = 2.0  # this process could not keep up with the status requests of a thousand followers
+TICK_SECONDS = 2.0  # unless it is idle, this process cannot keep up with the ticks of a thousand followers
+IDLE_TICK_SECONDS, IDLE_SECONDS = links.TICK_SECONDS, 10
 
 
 def interest_of(number: int, nodes_count: int) -> Interest:
@@ -109,10 +113,20 @@ async def member(directory: str, port: int) -> None:
             place.channel.flush()
         seconds, count = seconds + time.thread_time() - began, count + 1
 
+    def counted(name: str, handler: Any, *request: Any) -> None:
+        requests[name] += 1
+        handler(*request)
+
     feed.published = measured  # type: ignore[method-assign]
+    requests = {messages.STATUS.name: 0, messages.BARRIER.name: 0}
+    for name in requests:
+        decode, handler = endpoint.handlers[name]
+        endpoint.handlers[name] = decode, partial(counted, name, handler)
     endpoint.serve(
         USE,
-        lambda channel, _, reply: reply(Use(time.process_time(), seconds, size_bytes, count, len(feed.trees.direct))),
+        lambda channel, _, reply: reply(
+            Use(time.process_time(), seconds, size_bytes, count, len(feed.trees.direct), *requests.values())
+        ),
     )
     tune_garbage_collection()
     await replica.lifetime.failed
@@ -137,20 +151,33 @@ async def measure(peer: Peer, size: int, *, is_relayed: bool) -> str:
     use = partial(clients[0].call, USE, 0)
     while is_relayed and (await use()).direct_count > 2 * relays.FANOUT:  # noqa: ASYNC110 - set-up
         await asyncio.sleep(0.5)
-    before = await use()
+    row, number, rounds = f"{size:9} {'on' if is_relayed else 'off':>6}", 0, min(BATCHES, BATCHES * 100 // size)
+    links.TICK_SECONDS = IDLE_TICK_SECONDS
     await asyncio.sleep(2 * TICK_SECONDS)
-    status_us = ((await use()).seconds - before.seconds) / 2 / size * 1e6
-    row, number = f"{size:9} {'on' if is_relayed else 'off':>6} {status_us:9.0f}", 0
+    before = await use()
+    await asyncio.sleep(IDLE_SECONDS)
+    idle, links.TICK_SECONDS = await use(), TICK_SECONDS
+    row += f" {(idle.statuses_count - before.statuses_count) / IDLE_SECONDS:16.0f}"
+    row += f" {(idle.seconds - before.seconds) / IDLE_SECONDS * 1000:6.1f}"
+    await asyncio.sleep(TICK_SECONDS)
+    before, began = await use(), time.monotonic()
+    for _ in range(rounds):
+        assert not any(await asyncio.gather(*[result_of(gateway.barrier) for gateway in clients[::2]]))
+    read = await use()
+    await asyncio.sleep(time.monotonic() - began)
+    idle_seconds = (await use()).seconds - read.seconds
+    row += f" {(read.barriers_count - before.barriers_count) / rounds:16.0f}"
+    row += f" {(read.seconds - before.seconds - idle_seconds) / rounds * 1000:6.2f}"
     for batch in (1, 100):
         before = await use()
-        for _ in range(min(BATCHES, BATCHES * 100 // size)):
+        for _ in range(rounds):
             numbers, number = range(number + 1, number + batch + 1), number + batch
             proposals = [proposal_of(spread(each), clients[0].frontier.commit_ts) for each in numbers]
             verdicts = await asyncio.gather(*map(clients[0].submit, proposals))
             assert all(verdict.committed for verdict in verdicts), verdicts
             for client in clients:
                 await client.reached(verdicts[-1].position)
-        _, seconds, size_bytes, count, _ = (now - then for now, then in zip(await use(), before, strict=True))
+        _, seconds, size_bytes, count, *_ = (now - then for now, then in zip(await use(), before, strict=True))
         row += f" {seconds / count * 1e6:14.0f} {size_bytes / count / 1000:7.1f}"
     await asyncio.gather(*[client.stop() for client in clients])
     await asyncio.gather(*[client.endpoint.close() for client in clients])
@@ -159,7 +186,8 @@ async def measure(peer: Peer, size: int, *, is_relayed: bool) -> str:
 
 async def main(sizes: list[int]) -> None:
     links.TICK_SECONDS, follower.RELAY_SECONDS, relays._ATTACH_SECONDS_MAX = TICK_SECONDS, 60, 60
-    print("followers relays status µs   batch of 1: µs, kB    batch of 100: µs, kB")
+    links.SILENT_TICKS, relays.BARRIER_SECONDS_MAX = 300, 60
+    print("followers relays  idle: requests/s, ms/s  barriers: requests, ms     batch of 1: µs, kB   of 100: µs, kB")
     for size, is_relayed in [(size, is_relayed) for size in sizes for is_relayed in (False, True)]:
         with tempfile.TemporaryDirectory() as directory:
             (port,) = free_ports(1)

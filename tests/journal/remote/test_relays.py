@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from journal.configuration import Peer
-from journal.event import Proposal
+from journal.event import Outcome, Proposal, Verdict
 from journal.remote import follower, links, messages, relays
+from journal.remote.channel import Channel, Reply
 from journal.remote.client import JournalClient
 from tests.journal.cluster import free_ports, put
 from tests.journal.remote.ports import PortCluster, with_ports
@@ -29,6 +30,7 @@ def _small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relays, "DIRECT_SECONDS", 0.2)
     monkeypatch.setattr(relays, "RESPONSIVE_SECONDS", 600)
     monkeypatch.setattr(follower, "RELAY_SECONDS", 600)
+    monkeypatch.setattr(relays, "BARRIER_SECONDS_MAX", 600)
 
 
 class Tree:
@@ -52,6 +54,13 @@ class Tree:
 
     async def settled(self) -> None:
         await until(lambda: len(self.trees.places) == len(self.clients) and len(self.trees.direct) == 2)
+
+    async def relayed(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Wait until five followers get the status from their relays, and keep them from doubting those."""
+        await self.settled()
+        monkeypatch.setattr(links, "RELAYED_TICKS", 10_000)
+        monkeypatch.setattr(links, "_RELAYED_STANDBY_TICKS", 10_000)
+        await until(lambda: sum(each._links.relay is not None for each in self.clients.values()) == 5)
 
     def deepest(self) -> tuple[str, str, str]:
         """Return the names of a follower on the third level, of its relay, and of that one's relay."""
@@ -78,10 +87,16 @@ class Tree:
             assert [write for event in self.views[name].events for write in event.writes] == expected
 
 
-def count_requests(cluster: PortCluster, kind: Any) -> list[object]:
-    calls: list[object] = []
+def count_requests(cluster: PortCluster, kind: Any) -> list[str]:
+    """Return a list that collects the senders of the member's requests of one kind."""
+    calls: list[str] = []
     decode, handler = cluster.endpoints[0].handlers[kind.name]
-    cluster.endpoints[0].handlers[kind.name] = decode, lambda *each: calls.append(handler(*each))
+
+    def counted(*request: Any) -> None:
+        calls.append(request[0].name)
+        handler(*request)
+
+    cluster.endpoints[0].handlers[kind.name] = decode, counted
     return calls
 
 
@@ -136,6 +151,63 @@ def test_a_failed_relay_fails_no_commit_and_no_read(monkeypatch: pytest.MonkeyPa
         await tree.settled()
 
     with_ports(work, **TINY)
+
+
+def test_only_the_followers_that_the_member_feeds_ask_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work(cluster: PortCluster) -> None:
+        tree = Tree(cluster)
+        await tree.add(7)
+        await tree.relayed(monkeypatch)
+        for client in tree.clients.values():
+            await client.call(messages.STATUS, 0)  # so that no earlier request is under way
+        statuses, barriers = count_requests(cluster, messages.STATUS), count_requests(cluster, messages.BARRIER)
+        await tree.commit_at(leaf := tree.deepest()[0])
+        later_us = cluster.replicas[0].proposer.now_us() + 300_000
+        await until(lambda: tree.clients[leaf].now_us() > later_us and len({*statuses}) > 1)
+        assert {*statuses} == {*barriers} == {each.channel.name for each in tree.trees.direct}
+
+    with_ports(work)
+
+
+@pytest.mark.parametrize("fault", ["is silent", "refuses", "closes"])
+def test_a_barrier_that_a_relay_fails_goes_to_the_member(monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+    async def work(cluster: PortCluster) -> None:
+        tree, failed = Tree(cluster), list[str]()
+        await tree.add(7)
+        await tree.relayed(monkeypatch)
+        leaf, relay, _ = tree.deepest()
+        monkeypatch.setattr(relays, "DIRECT_SECONDS", 600)
+        monkeypatch.setattr(relays, "BARRIER_SECONDS_MAX", 0.01 if fault == "is silent" else 600)
+
+        def fail(channel: Channel, _: int, reply: Reply) -> None:
+            failed.append(channel.name)
+            if fault == "refuses":
+                reply(messages.Confirmed(Verdict(Outcome.OVERLOADED)))
+            elif fault == "closes":
+                channel.close()
+
+        tree.clients[relay].endpoint.serve(messages.BARRIER, fail)
+        barriers = count_requests(cluster, messages.BARRIER)
+        assert [await barrier(tree.clients[leaf]) for _ in range(2)] == [None, None]
+        assert (failed, barriers) == ([leaf], [leaf, leaf])
+
+    with_ports(work)
+
+
+def test_followers_below_a_relay_of_an_earlier_build_ask_the_member() -> None:
+    async def work(cluster: PortCluster) -> None:
+        tree = Tree(cluster)
+        await tree.add(7)
+        await tree.settled()
+        leaf, _, top = tree.deepest()
+        for kind in (messages.RELAYED_STATUS, messages.BARRIER):
+            del tree.clients[top].endpoint.handlers[kind.name]
+        statuses, barriers = count_requests(cluster, messages.STATUS), count_requests(cluster, messages.BARRIER)
+        await until(lambda: statuses.count(leaf) > 3)
+        await tree.commit_at(leaf)
+        assert leaf in barriers
+
+    with_ports(work)
 
 
 def test_the_processes_of_one_node_are_told_apart() -> None:
