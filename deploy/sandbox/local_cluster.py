@@ -159,7 +159,10 @@ class LocalCluster:
     Attributes:
         nodes: The nodes, ordered by node ID.
         settings: The additional settings of every node.
+        module: The Python module that a node runs.
     """
+
+    module = "deploy.cli"
 
     def __init__(self, directory: Path, state: ClusterState) -> None:
         self.directory = directory.resolve()
@@ -375,7 +378,7 @@ class LocalCluster:
         path = environment.get("PYTHONPATH")
         environment["PYTHONPATH"] = os.pathsep.join([str(_ROOT), *([path] if path else [])])
         with self.log(name).open("ab") as log:
-            arguments = ["deploy.cli", "start", "--config", str(self.directory / place.name / "boreal.toml")]
+            arguments = [self.module, "start", "--config", str(self.directory / place.name / "boreal.toml")]
             self._children[name] = _spawn(arguments, environment, log)
 
     def ended(self) -> dict[str, int]:

@@ -314,10 +314,10 @@ class Nemesis:
                     f"{name} stopped by itself with exit status {status} ({self.strikes[-1].fault.name})"
                 )
         for node in cluster.nodes:
-            if cluster.process(node.name) is None:
-                cluster.start(node.name)
-            else:
+            if cluster.process(node.name) is not None:
                 cluster.resume(node.name)
+            elif node.name not in cluster._children:  # otherwise it is starting, and has yet to lock its directory
+                cluster.start(node.name)
 
     def wait_until_healthy(self, seconds_max: float) -> bool:
         """Wait until all nodes are ready and the leader is not a witness. Return False on timeout.

@@ -21,6 +21,7 @@ from tests.checker.report import Report
 from tests.cluster.chaos import clients, drawing, gaps, judgement, ranges, tpcb
 from tests.cluster.chaos.consumer import Consumer
 from tests.cluster.chaos.nemesis import Nemesis, faults
+from tests.cluster.chaos.node import SHORTCUTS
 from tests.cluster.chaos.recorder import Recorder, now_us
 from tests.cluster.chaos.sessions import AsyncpgSession, PsycopgSession
 
@@ -82,6 +83,7 @@ class Result:
         directory: Where the run's files are, or None if they were removed.
         drawn_count: Number of sequence values that the clients received.
         placement: How often ranges were split and moved.
+        shortcuts: How many processes have used each of `SHORTCUTS`. Empty without storage nodes.
     """
 
     problems: list[str]
@@ -90,6 +92,7 @@ class Result:
     directory: Path | None
     drawn_count: int
     placement: ranges.Placement
+    shortcuts: dict[str, int]
 
 
 def run(plan: Plan, say: Callable[[str], None] = print) -> Result:
@@ -139,6 +142,8 @@ class _Run:
             witness=plan.witness,
             settings=settings,
         )
+        if plan.storage_nodes:
+            cluster.module = "tests.cluster.chaos.node"
         try:
             if plan.wan:
                 cluster.set_wan(parse_wan(plan.wan, plan.regions))
@@ -168,11 +173,21 @@ class _Run:
         self._problems += [f"{name}: {report}" for name, report in verdicts if not report.ok]
         self._problems += self._consumer.compare(events, decode)
         self._placement = ranges.count_changes(events)
+        logs = "".join(log.read_text("utf-8", "replace") for log in cluster.directory.glob("*/log"))
+        self._shortcuts = {text: logs.count(text) for text in SHORTCUTS if plan.storage_nodes}
         found = gaps.measure(self._recorder.commits, self._nemesis.strikes, self._end_us)
         text = self._report(verdicts, found, len(events), judgement.unknown_fates(self._recorder, journal), began)
         if self._problems or plan.directory is not None:
             judgement.save(self._directory, self._recorder, journal, f"chaos, seed {plan.seed}")
-        return Result(self._problems, found, text, self._directory, self._allocations.drawn_count, self._placement)
+        return Result(
+            self._problems,
+            found,
+            text,
+            self._directory,
+            self._allocations.drawn_count,
+            self._placement,
+            self._shortcuts,
+        )
 
     def _create_schema(self, cluster: LocalCluster) -> judgement.Decoder:
         node = next(node for node in cluster.nodes if node.runs_sql)
@@ -304,6 +319,7 @@ class _Run:
             f"events: {events}, the same on every member" if events else "no events",
             f"change stream: {len(self._consumer.changes)} changes over {self._consumer.connections_count} connections",
             *([f"ranges: {self._placement}; {during_builds} faults began during a build"] if has_ranges else []),
+            *[f"processes that {text}: {count}" for text, count in self._shortcuts.items()],
             "",
             "longest time without a commit:",
             *gaps.table(found),
