@@ -3,18 +3,23 @@
 python -m loadtest.report                        measure and write the page (`make benchmarks`)
 python -m loadtest.report --quick --output DIR   a smoke test with tiny data sets
 python -m loadtest.report --render               rewrite the page and the charts from the saved results
+python -m loadtest.report --only SECTION ...     measure these sections, and keep the others
+
+The sections of `commands.py` are measured only with `--only`, because two of them need root. A whole run keeps them.
 """
 
 from __future__ import annotations
 
 import argparse
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from loadtest.builds import ROOT
 from loadtest.report import page
+from loadtest.report.commands import COMMANDS
 from loadtest.report.results import read, save
 
 
@@ -26,6 +31,7 @@ def main() -> None:
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--quick", action="store_true", help="use tiny data sets and mark the page as a placeholder")
     mode.add_argument("--render", action="store_true", help="use the saved results instead of measuring")
+    mode.add_argument("--only", nargs="+", choices=[*page.SECTIONS, *COMMANDS], help="measure only these sections")
     parser.add_argument("--allow-dirty", action="store_true", help="measure even with uncommitted changes")
     parser.add_argument(
         "--output", type=Path, default=ROOT / "docs" / "reference", metavar="DIR", help="default: docs/reference"
@@ -38,15 +44,22 @@ def main() -> None:
 
     directory: Path = arguments.output / "benchmarks"
     saved = directory / "results.json"
-    if not arguments.render:
-        if not arguments.allow_dirty and measure.has_uncommitted_changes():
-            sys.exit("the page names a commit, but the working tree has changes; commit them or pass --allow-dirty")
+    if not (arguments.render or arguments.allow_dirty) and measure.has_uncommitted_changes():
+        sys.exit("the page names a commit, but the working tree has changes; commit them or pass --allow-dirty")
+    if not (arguments.render or arguments.only):
         directory.mkdir(parents=True, exist_ok=True)
-        save(measure.measure_all(quick=arguments.quick), saved)
+        results = measure.measure_all(quick=arguments.quick)
+        with suppress(OSError, msgspec.DecodeError):  # there are no earlier results
+            former = read(saved)
+            results.outputs.update(former.outputs)
+            results.separate.update({name: former.separate[name] for name in former.outputs})
+        save(results, saved)
     try:
         results = read(saved)
     except (OSError, msgspec.DecodeError) as error:
-        sys.exit(f"cannot read {saved}: {error}; run without --render to measure again")
+        sys.exit(f"cannot read {saved}: {error}; run without --render and --only to measure again")
+    for name in arguments.only or ():
+        save(results := measure.measure_again(results, name), saved)
     for name, measurements in results.workloads.items():
         charts.draw(page.SECTIONS[name].title, measurements, directory / f"{name}.svg")
     path = arguments.output / "benchmarks.md"

@@ -15,11 +15,15 @@ from itertools import product
 from pathlib import Path
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from loadtest import applications, bulk, compare, operators, patterns, shop, single_node, tpch
 from loadtest.application_queries import QUERIES, Query
 from loadtest.builds import ROOT, wait_until_idle
 from loadtest.cpu_time import Times
 from loadtest.datasets import connect, loaded_servers
+from loadtest.report.commands import COMMANDS
+from loadtest.report.page import SECTIONS
 from loadtest.report.results import THROUGHPUT_UNIT, Environment, Measurement, Results, Sizes
 from loadtest.target import Target
 from loadtest.tpcc import __main__ as tpcc
@@ -54,8 +58,19 @@ def has_uncommitted_changes() -> bool:
     return bool(_git("status", "--porcelain", "--", ".", ":!docs/reference/benchmarks*"))
 
 
-def measure_all(*, quick: bool) -> Results:
-    """Run all workloads and print progress. Raise RuntimeError if one fails or the servers' results differ."""
+def measure_again(saved: Results, name: str) -> Results:
+    """Return the results with one section measured anew."""
+    new, outputs = measure_all(quick=saved.quick, only=name), dict(saved.outputs)
+    if name in COMMANDS:
+        outputs[name] = COMMANDS[name].run()
+        print(outputs[name], flush=True)
+    merged = saved.workloads | new.workloads
+    workloads = {each: merged[each] for each in SECTIONS if each in merged}
+    return replace(saved, workloads=workloads, outputs=outputs, separate=saved.separate | {name: new.environment})
+
+
+def measure_all(*, quick: bool, only: str | None = None) -> Results:
+    """Run all workloads, or one, and print progress. Raise RuntimeError if one fails or the servers' results differ."""
     sizes = QUICK if quick else FULL
     environment = _environment()
     workloads: dict[str, Iterator[Measurement]] = {
@@ -72,6 +87,8 @@ def measure_all(*, quick: bool) -> Results:
     }
     measured = {}
     for name, measurements in workloads.items():
+        if only not in (None, name):
+            continue
         began = time.perf_counter()
         measured[name] = list(measurements)
         print(f"{name}: finished in {time.perf_counter() - began:.0f} s", flush=True)

@@ -7,6 +7,7 @@ import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from loadtest.report.commands import COMMANDS
 from loadtest.report.results import Measurement, Results, format_number, format_ratio
 
 
@@ -96,7 +97,20 @@ def render(results: Results) -> str:
     blocks += [*_summary(results), *_method(results)]
     for name, measurements in results.workloads.items():
         blocks += _workload(name, measurements, results)
+    for name, command in COMMANDS.items():
+        if name in results.outputs:
+            blocks += [f"## {command.title}", _paragraph(command.description), *_origin(name, results)]
+            blocks.append(f"```text\n$ python -m {command.arguments}\n{results.outputs[name]}```")
     return "\n\n".join(blocks) + "\n"
+
+
+def _origin(name: str, results: Results) -> Iterator[str]:
+    if (own := results.separate.get(name)) is not None:
+        yield _paragraph(
+            f"Measured separately on {own.date} with `python -m loadtest.report --only {name}`, at commit "
+            f"`{own.commit[:12]}`{' with uncommitted changes' * own.uncommitted_changes}, on {own.cores} cores with a "
+            f"load average of {own.load_average}."
+        )
 
 
 def _summary(results: Results) -> Iterator[str]:
@@ -166,6 +180,7 @@ def _workload(name: str, measurements: list[Measurement], results: Results) -> I
     section = SECTIONS[name]
     yield f"## {section.title}"
     yield _paragraph(section.description.format(results.sizes))
+    yield from _origin(name, results)
     yield f"![{section.title}: bar chart of the ratios in the table below](benchmarks/{name}.svg)"
     has_cpu = all(each.cpu_ratios for each in measurements)
     yield _table(

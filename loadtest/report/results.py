@@ -65,12 +65,19 @@ class Measurement(msgspec.Struct, frozen=True):
 
 
 class Results(msgspec.Struct, frozen=True):
-    """A whole run. The keys of `workloads` are also the file names of the charts."""
+    """A whole run. The keys of `workloads` are also the file names of the charts.
+
+    Attributes:
+        outputs: The output of each of `commands.COMMANDS` that has been run.
+        separate: The environment of each section that was measured apart from the run.
+    """
 
     quick: bool
     environment: Environment
     sizes: Sizes
     workloads: dict[str, list[Measurement]]
+    outputs: dict[str, str] = {}
+    separate: dict[str, Environment] = {}
 
 
 def save(results: Results, path: Path) -> None:

@@ -6,6 +6,7 @@
     python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
     python -m loadtest.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
     python -m loadtest.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
+    python -m loadtest.scale pushdown     the bytes and round trips of scans and a join at a gateway (1 min)
 
 Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
 """
@@ -15,7 +16,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, inserts, skew, storage, throughput, workers
+from loadtest.scale import bulk, inserts, pushdown, skew, storage, throughput, workers
 
 
 def main() -> None:
@@ -51,6 +52,8 @@ def main() -> None:
     command.add_argument("--rate", type=int, default=300, help="statements per second, at most")
     command.add_argument("--load-max", type=int, default=10, help="range_load_max, in proportion to that rate")
     command.set_defaults(run=lambda given: skew.run(given.nodes, given.rate, given.load_max))
+    command = commands.add_parser("pushdown", help="the bytes and round trips of scans and a join")
+    command.set_defaults(run=lambda given: pushdown.run())
     given = parser.parse_args()
     sys.exit(0 if given.run(given) else 1)
 

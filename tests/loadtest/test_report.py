@@ -38,6 +38,7 @@ def test_page_reports_ratios_ranges_and_the_worst_result() -> None:
     results = replace(
         saved,
         quick=False,
+        separate={},
         environment=replace(saved.environment, uncommitted_changes=False),
         workloads={
             "pgbench-one-node": [
@@ -59,6 +60,15 @@ def test_page_reports_ratios_ranges_and_the_worst_result() -> None:
     doubtful = render(replace(results, quick=True, environment=replace(saved.environment, uncommitted_changes=True)))
     assert "placeholder" in doubtful
     assert "with uncommitted changes" in doubtful
+
+
+def test_a_section_that_was_measured_separately_names_its_commit() -> None:
+    saved = read(REFERENCE / "benchmarks" / "results.json")
+    separate = {name: replace(saved.environment, commit=name) for name in ("bulk", "skew")}
+    text = " ".join(render(replace(saved, outputs={"skew": "even\n"}, separate=separate)).split())
+    assert text.count("Measured separately") == 2
+    assert "--only bulk`, at commit `bulk`" in text
+    assert text.endswith("$ python -m loadtest.scale skew even ```")
 
 
 @pytest.mark.parametrize(("value", "text"), [(0.012345, "0.0123"), (9.996, "10.0"), (123.4, "123"), (37205, "37,200")])

@@ -11,7 +11,7 @@ import subprocess
 import psycopg
 import pytest
 
-from loadtest.scale import inserts, storage, throughput
+from loadtest.scale import inserts, pushdown, storage, throughput
 from loadtest.scale.cluster import cluster
 from tests.soak import soak
 
@@ -52,3 +52,7 @@ def test_the_throughput_benchmark_runs() -> None:
 
 def test_the_insert_benchmark_runs() -> None:
     assert inserts.run(rows=200)
+
+
+def test_the_pushdown_benchmark_runs() -> None:
+    assert pushdown.run()

@@ -122,9 +122,11 @@ async def drive(peers: list[Peer]) -> None:
         await load.channels[0].call(PROFILE, False)
         print(load.number, "transactions")
         return
-    print("batch   leader  serving    third  gateway  per follower  leader if it serves")
+    print("batch  per second   leader  serving    third  gateway  per follower  leader if it serves")
     for batch in (1, 10, 100, 1000):
+        first, began = load.number, time.monotonic()
         alone = await load.measure(near, batch)
+        rate = (load.number - first) / (time.monotonic() - began)
         further = [await load.client("serving") for _ in range(FURTHER_FOLLOWERS)]
         each = ((await load.measure(near, batch))[1] - alone[1]) / FURTHER_FOLLOWERS
         for client in further:
@@ -132,7 +134,7 @@ async def drive(peers: list[Peer]) -> None:
         direct = await load.client("leader")
         served = (await load.measure(direct, batch))[0]
         await direct.stop()
-        print(f"{batch:5}", *[f"{us:8.1f}" for us in alone], f"{each:13.2f} {served:20.1f}")
+        print(f"{batch:5} {rate:11.0f}", *[f"{us:8.1f}" for us in alone], f"{each:13.2f} {served:20.1f}")
 
 
 def following() -> None:

@@ -1,0 +1,62 @@
+"""The sections of the benchmark page that compare Boreal with itself. Each shows the output of one command."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from typing import NamedTuple
+
+from loadtest.builds import ROOT
+
+
+class Command(NamedTuple):
+    """A section's title and description, and the arguments of `python -m`."""
+
+    title: str
+    arguments: str
+    description: str
+
+    def run(self) -> str:
+        """Return the command's output, which ends with its exit status if it has failed or missed its aim."""
+        command = [sys.executable, "-m", *self.arguments.split()]
+        done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+        return done.stdout + (f"FAILED with exit status {done.returncode}\n" if done.returncode else "")
+
+
+COMMANDS = {
+    "throughput": Command(
+        "More gateways and storage nodes",
+        "loadtest.scale throughput",
+        "`pgbench` runs select-only and simple-update on 1, 2 and 4 gateways, with as many storage nodes and three "
+        "members. Each process has the same CPU quota, which stands for a host.",
+    ),
+    "workers": Command(
+        "More workers",
+        "loadtest.scale workers",
+        "`pgbench` runs on one node with 1, 2 and 4 workers. Each process has the same CPU quota, which stands for a "
+        "core. This method [can overstate their gain](../guides/workers.md).",
+    ),
+    "skew": Command(
+        "A skewed load",
+        "loadtest.scale skew",
+        "90% of the reads go to 1% of the keys. The busiest of the six storage nodes limits the cluster.",
+    ),
+    "leader": Command(
+        "Ordering transactions",
+        "tests.journal.remote.bench_port",
+        "One client submits batches of small transactions to three members without tables or TLS, and waits for each "
+        "batch. The columns after the rate are µs of CPU time per transaction. At 20 µs, a leader with a core of its "
+        "own orders 50,000 a second.",
+    ),
+    "inserts": Command(
+        "Single-row INSERTs through a gateway",
+        "loadtest.scale inserts",
+        "One client inserts rows with a foreign key at a full node, at the gateway that is its region's lock manager, "
+        "and at another gateway.",
+    ),
+    "pushdown": Command(
+        "Scans and joins through a gateway",
+        "loadtest.scale pushdown",
+        "The storage node filters and groups rows, and the gateway combines the look-ups of a join.",
+    ),
+}
