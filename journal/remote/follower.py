@@ -272,8 +272,9 @@ class Follower:
         member = self._links.channel
         if member is not None and member.name == message.member and channel in (member, self.relays.relay):
             self.relays.forward_status(message)
-            # A follower that stages rows keeps asking, because the member waits only for those that it hears from.
-            if channel is not member and not self._fragments:
+            # The member delays large transactions only for the followers that it hears from, so these keep asking.
+            is_busy = self._fragments or (self._ahead is not None and self._ahead.is_full)
+            if channel is not member and not is_busy:
                 self._links.take_relayed(channel, message.status)
 
     def expect(self, channel: Channel | None, position: int, closed_us: int = 0) -> bool:

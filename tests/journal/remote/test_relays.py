@@ -194,6 +194,28 @@ def test_a_barrier_that_a_relay_fails_goes_to_the_member(monkeypatch: pytest.Mon
     with_ports(work)
 
 
+def test_a_follower_with_a_backlog_asks_the_member_between_large_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It fetches no fragment then, and the member delays the next transaction only for those that it hears from."""
+
+    async def work(cluster: PortCluster) -> None:
+        tree = Tree(cluster)
+        await tree.add(7)
+        await tree.relayed(monkeypatch)
+        leaf = tree.deepest()[0]
+        client, own = tree.clients[leaf], tree.clients[leaf]._links
+        tree.views[leaf].is_behind, since = True, own._ticks
+        await until(lambda: own._ticks > since + 5)
+        assert own._relayed_tick <= since
+        await client.call(messages.STATUS, 0)  # so that no earlier request is under way
+        statuses = count_requests(cluster, messages.STATUS)
+        monkeypatch.setattr(links, "RELAYED_TICKS", 2)
+        await until(lambda: statuses.count(leaf) > 1)
+        tree.views[leaf].is_behind = False
+        await until(lambda: own.relay)
+
+    with_ports(work)
+
+
 def test_followers_below_a_relay_of_an_earlier_build_ask_the_member() -> None:
     async def work(cluster: PortCluster) -> None:
         tree = Tree(cluster)
