@@ -134,7 +134,9 @@ class Faults:
         except (OSError, msgspec.MsgspecError) as error:
             logger.error("faults_file %s: %s; keeping the previous faults", self._file, error)
         else:
-            logger.warning("active faults: %s", msgspec.to_builtins(self.settings) or "none")
+            fields = msgspec.structs.asdict(self.settings)
+            active = {name: value for name, value in fields.items() if value and name != "added_ports"}
+            logger.log(logging.WARNING if active else logging.INFO, "active faults: %s", active or "none")
 
 
 class SkewedClock(SystemClock):

@@ -288,6 +288,6 @@ class LeaseExpiry:
             left_seconds = GRACE_SECONDS if view.snapshot - commit_ts > EXPIRY_SECONDS * 1e6 else EXPIRY_SECONDS
             self._deadlines[commit_ts] = min(deadlines.get(commit_ts, math.inf), now + left_seconds)
             if now > self._deadlines[commit_ts]:
-                logger.warning("%s has not renewed its lease: revoking the node number %d", row.name, number)
+                logger.warning("a process of %s has not renewed its lease: revoking node number %d", row.name, number)
                 del self._deadlines[commit_ts]  # if this fails, try again later
                 self._journal.propose(_change(view, self._next_txid(), number, LeaseRow(row.mark_us)), lambda _: None)
