@@ -130,8 +130,6 @@ class Switches:
             looks up one unique key; it calls no routine and does not use xmin.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
-        routed_locks: an inline INSERT locks only the partitions that its rows go to. It reads no table and calls no
-            routine, no foreign key references the table, and the partition is newer than its parents.
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
             which does not read them, and their keys are distinct.
         sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend
@@ -287,7 +285,6 @@ class Switches:
     exclusion_neighbors: bool = True
     single_row_changes: bool = True
     narrow_updates: bool = True
-    routed_locks: bool = True
     write_only_buffers: bool = True
     sorted_loads: bool = True
     derived_indexes: bool = True

@@ -425,12 +425,6 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE INDEX ON profile USING gin (data); "
         "INSERT INTO profile SELECT id, 0, to_jsonb(c) FROM customer c WHERE id <= 1000",
     ),
-    "routed_locks": sql(
-        "INSERT of one row into a table with 365 partitions",
-        "INSERT INTO daily VALUES (1, {product})",
-        "CREATE TABLE daily (day int, product_id int) PARTITION BY LIST (day)"
-        + "".join(f"; CREATE TABLE day_{n} PARTITION OF daily FOR VALUES IN ({n})" for n in range(365)),
-    ),
     "write_only_buffers": script(
         "CREATE INDEX on an expression of 30,000 rows", "CREATE INDEX made ON review ((id % 977))", "DROP INDEX made"
     ),
@@ -548,7 +542,6 @@ SHARED_NODES = (
     "join_reordering literal_lifting recent_writes",
     "range_cache column_pages merged_frames",
     "index_joins plan_variants prepared_operands",
-    "single_row_plans routed_locks",
 )
 """Groups of switches that are off on one node together. No switch affects the workload of another one in its group.
 

@@ -286,7 +286,6 @@ def test_every_switch_is_tested() -> None:
     tested_separately.append("storage_pushdown")  # It needs a gateway; see tests/cluster/test_pushdown.py.
     tested_separately += ["feed_shares", "feed_relays"]  # on a cluster, in tests/simulation/test_scale_out.py
     tested_separately.append("lock_leases")  # It needs a region; see tests/cluster/test_lock_leases.py.
-    tested_separately.append("routed_locks")  # See tests/frontend/transaction/test_partition_locks.py.
     assert sorted([*CHANGES_CODE, *WITNESSES, *tested_separately]) == sorted(optimizations.NAMES)
 
 

@@ -18,9 +18,9 @@ from frontend.errors import SqlError
 from frontend.sql.compiler.plan import can_run_inline
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
-from frontend.sql.plan.logical import Call, Constant, Insert, OneRow, PartitionedScan, Scan, With
+from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
 from frontend.sql.plan.value_identity import identity
-from frontend.sql.plan.walk import contains, walk, walk_local
+from frontend.sql.plan.walk import walk, walk_local
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from frontend.wire.codec import messages
@@ -83,7 +83,6 @@ class PlannedStatement:
             if the node has those values cached.
         writes: Whether it writes or locks rows, or calls routines, which may.
         has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
-        inline_relations: The relations that an inline attempt locks at its start. Its rows lock the others.
         tries: How many more optimistic executions may turn out too slow. At 0, the statement is not run optimistically.
         dependencies: What it needs of the catalog. None if it is not meant for the cache.
         scope: The last scope (`SessionContext.scope`) for which the dependencies were found to hold.
@@ -110,7 +109,6 @@ class PlannedStatement:
         self.text_formats = (0,) * len(bound.columns)
         self.parameters = bound.parameters
         self.relations = bound.relations
-        self.inline_relations = _without_routed_leaves(bound)
         self.writes = bound.writes or bound.calls_routines
         self.changes_shared = bound.writes and any(
             one.needed() != {"r"} and not is_temporary(one.relation.oid) for one in bound.required_privileges
@@ -183,19 +181,6 @@ class PlannedStatement:
             found = describe(self.columns, formats) if self.returns_rows else messages.NO_DATA
             self._descriptions[formats] = found
         return found
-
-
-def _without_routed_leaves(bound: BoundStatement) -> tuple[tuple[int, int], ...]:
-    """Return a statement's relations, except for the partitions that it uses only if it inserts a row there."""
-    plan = bound.plan
-    if not (isinstance(plan, Insert) and plan.target.leaves and ENABLED.routed_locks):
-        return bound.relations
-    if bound.calls_routines or plan.target.referencing or contains(plan, (Scan, PartitionedScan, With)):
-        return bound.relations
-    # DDL locks tables in the order of their OIDs. It could hold an older partition while it waits for the parent.
-    newest_parent = max(key.table.oid for key in plan.target.keys)
-    routed = {leaf.table.oid for leaf in plan.target.leaves if leaf.table.oid > newest_parent}
-    return tuple([each for each in bound.relations if each[0] not in routed])
 
 
 def _is_sequence_call(item: object) -> bool:

@@ -394,7 +394,7 @@ class Runner:
             return self._write_under_leases(planned, state)
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
-        transaction.depend(planned.inline_relations)
+        transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
 
     def _write_under_leases(self, planned: PlannedStatement, state: ExecutionState) -> Any:
@@ -413,7 +413,7 @@ class Runner:
         planned.lease_skips = LEASE_SKIPS
         meter = transaction.meter
         counted = meter.read, meter.written
-        transaction.depend(planned.inline_relations)
+        transaction.depend(planned.relations)
         try:
             rows = planned.compiled.run_inline(state)
         except SqlError:  # It is not final before the locks are confirmed.

@@ -21,20 +21,15 @@ from frontend.sql.compiler.row_writer import Row, RowWriter, row_writer
 from frontend.sql.executor.dml_errors import changed_by_routine
 from frontend.sql.plan import logical
 from frontend.transaction.transaction import Transaction
-from storage.catalog.objects import Table, is_temporary
+from storage.catalog.objects import Table
 from storage.catalog.partitions import column_numbers, row_converter
 
 
 class Leaf:
-    """One leaf of a partitioned table. Its writer is compiled when the first row reaches it.
-
-    Attributes:
-        relations: What an INSERT must depend on before it reads or writes the leaf (see `routed_locks`).
-    """
+    """One leaf of a partitioned table. Its writer is compiled when the first row reaches it."""
 
     def __init__(self, parent: Table, target: logical.WriteTarget) -> None:
         self.target = target
-        self.relations = () if is_temporary(target.table.oid) else ((target.table.oid, target.table.version),)
         self._parent = parent
         self._to_own, self._to_parent = row_converter(parent, target.table), row_converter(target.table, parent)
         self._changed: dict[frozenset[int], frozenset[int]] = {}
@@ -159,7 +154,6 @@ class PartitionWriter(RowWriter):
 
     def _insert(self, transaction: Transaction, row: Row, context: Context) -> bytes:
         leaf = self.leaf_for(row, context)
-        transaction.depend(leaf.relations)
         key: bytes = leaf.write(row, lambda own: leaf.writer.insert(transaction, own, context))
         return key
 
@@ -174,7 +168,6 @@ class PartitionWriter(RowWriter):
             batches.setdefault(leaf, []).append(leaf.own(row))
         holding = _HeldWrites(transaction)
         for leaf, batch in batches.items():
-            transaction.depend(leaf.relations)
             leaf.writer.insert_many(cast("Transaction", holding), batch, context)
         for put in holding.held:
             put()
@@ -239,7 +232,6 @@ class PartitionWriter(RowWriter):
 
         def find(transaction: Transaction, row: Row, context: Context) -> bytes | None:
             leaf = self.leaf_for(row, context)
-            transaction.depend(leaf.relations)  # This precedes `store` and the update.
             if leaf not in finders:
                 own = [
                     bound.index.oid for bound in leaf.target.indexes if _descends(context, bound.index.oid, arbiters)
