@@ -131,3 +131,10 @@ DROP TYPE pattern;
 INSERT INTO patterned VALUES (1, 'long', ROW(2));
 INSERT INTO patterned VALUES (1, 'one', ROW(2));
 SELECT *, (inside).x, pg_collation_for(name), col_description('patterned'::regclass, 2) FROM patterned;
+
+-- A table that comes earlier in the search path hides a type from LIKE.
+CREATE TYPE shadowed AS (of_type int);
+CREATE TEMP TABLE shadowed (of_table int);
+CREATE TABLE like_shadowed (LIKE shadowed);
+SELECT of_table FROM like_shadowed;
+DROP TABLE pg_temp.shadowed;

@@ -75,8 +75,10 @@ async def change(leader: Replica, what: Change, member: Member) -> Verdict:
 
 async def promote(leader: Replica, member: Member) -> None:
     """Promote a learner. The leader may hear that it has caught up only after the test has seen that."""
-    while "has not caught up" in (verdict := await change(leader, Change.PROMOTE, member)).reason:  # noqa: ASYNC110
+    verdict = await change(leader, Change.PROMOTE, member)
+    while "has not caught up" in verdict.reason:  # pytest-timeout is the bound
         await asyncio.sleep(0.01)
+        verdict = await change(leader, Change.PROMOTE, member)
     assert verdict.committed, verdict
 
 
