@@ -20,6 +20,7 @@ from typing import Any
 from unittest.mock import patch
 
 from storage import view_files
+from storage.encoding.bounds import SYSTEM_KEYS, Bounds
 from storage.view import StorageView
 from tests.simulation.cluster import Cluster
 from tests.simulation.loop import Process, current_process
@@ -41,10 +42,15 @@ class RealDisks:
         self._directory = directory
         self._chance = Random(f"{cluster.seed}/real disks")
         self._views: defaultdict[Process | None, list[StorageView]] = defaultdict(list)
+        self._flushed: dict[Bounds, int] = {}
 
     def path(self, name: str, incarnation: int) -> Path:
         """Return a data directory. Each process has its own, because an iterator may keep a dead one's locked."""
         return self._directory / f"{name}-{incarnation}"
+
+    def flushed_position(self, bounds: Bounds) -> int:
+        """Return the newest position at which any node has flushed a range that overlaps `bounds`."""
+        return max([position for each, position in self._flushed.items() if each.overlaps(bounds)], default=0)
 
     def crash(self, process: Process, incarnation: int, *, keeps_files: bool) -> None:
         """Leave the files of a process that has just been killed to its successor, or nothing."""
@@ -78,6 +84,11 @@ class RealDisks:
             view.close = lambda: None if view.is_closed else type(view).close(view)  # type: ignore[method-assign]
             self._views[current_process()].append(view)
 
+        def flush_now(view: StorageView, *, wait: bool) -> None:
+            flush(view, wait=True)
+            if not view.bounds.overlaps(SYSTEM_KEYS):
+                self._flushed[view.bounds] = max(view.frontier.position, self._flushed.get(view.bounds, 0))
+
         async def flush_slowly(view: StorageView) -> None:
             """Take virtual time before or after the flush, so that a crash or more events can come on either side."""
             is_early = self._chance.random() < 0.5
@@ -93,7 +104,7 @@ class RealDisks:
             patch.multiple(
                 StorageView,
                 __init__=open_view,
-                _flush=lambda view, wait: flush(view, wait=True),
+                _flush=flush_now,
                 flush_applied=flush_slowly,
                 is_behind=property(lambda view: self._chance.random() < 0.02),
             ),

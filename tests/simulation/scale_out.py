@@ -432,6 +432,10 @@ class ScaleOut:
         if self._keep(log, position):
             self.cluster.count("journal truncated")
             self.cluster.trace("-", f"the journal is truncated through {position}")
+            # Clients notice this only if all replicas of a range crash before their next flush, which few seeds do.
+            for each in self.range_map.ranges:
+                if self.disks.flushed_position(Bounds(each.low, each.high)) < position:
+                    self.cluster.unexpected(f"the journal drops {position}, which range {each.name} has on no disk")
 
     def _keep(self, log: EventLog, position: int) -> bool:
         """Copy the events up to `position` that have not been copied yet. Return whether there were any."""
