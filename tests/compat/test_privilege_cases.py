@@ -508,12 +508,16 @@ def test_a_condition_does_not_compute_a_column_of_a_hidden_row(boreal: Server, o
     with Pair(boreal.dsn, oracle.dsn) as pair:
         admin, reader = pair.connect(), pair.connect("sec_reader").boreal
         admin.require(f"{SETUP}; CREATE TABLE o.t (who, s) AS VALUES (9, '{SECRET}'), (1, '1')")
+        admin.require("CREATE DOMAIN o.d AS int NOT NULL")
         for query in (
             f"{rows} WHERE abs(who) = 1",
             f"{rows} WHERE who = (SELECT min(a) FROM o.parent)",
             f"{rows} JOIN o.parent ON a = who",
             f"{rows} WHERE who IN (TABLE o.parent) GROUP BY 1",
             f"SELECT 7 AS n UNION ALL {rows} WHERE who IN (TABLE o.parent)",
+            "SELECT n FROM (SELECT who, s::int AS n FROM o.t) x JOIN o.parent ON a = who",
+            # The domain must not be checked for the NULL that the outer join adds.
+            "SELECT n::int FROM (VALUES (1), (2)) v (a) LEFT JOIN (SELECT who, who::o.d n FROM o.t) x ON a = who",
             f"WITH c AS ({rows} WHERE who IN (TABLE o.parent)) SELECT DISTINCT n FROM c",
         ):
             admin.require(f"CREATE OR REPLACE VIEW o.v WITH (security_barrier) AS {query}; GRANT ALL ON o.v TO PUBLIC")

@@ -33,6 +33,7 @@ from frontend.sql.planner.access_paths import filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
+from frontend.sql.planner.late_columns import compute_late
 from frontend.sql.planner.leakproof import is_leakproof, leaking_columns, may_substitute, stable_operand
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
@@ -385,6 +386,8 @@ def _tests_own_conditions_first(plan: logical.Plan) -> bool:
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
     """Push conditions into a security barrier. Those that could leak hidden rows always stay above it."""
     is_ordered = _tests_own_conditions_first(plan.input)
+    if not is_ordered:
+        plan = replace(plan, input=compute_late(plan.input))
     leaking = set() if is_ordered or not conditions else leaking_columns(plan.input)
     down, above = split(
         conditions, lambda item: _movable(item) and is_leakproof(item) and not references(item) & leaking

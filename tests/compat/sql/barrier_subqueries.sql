@@ -1,0 +1,49 @@
+-- A security barrier view computes the columns of its subqueries only for the rows that it returns.
+CREATE TABLE t (who int PRIMARY KEY, s text);
+INSERT INTO t VALUES (9, 'secret'), (1, '1'), (2, '20'), (3, NULL);
+CREATE TABLE allowed (who int);
+INSERT INTO allowed VALUES (1), (2), (2), (3), (4);
+CREATE VIEW parsed AS SELECT who, s::int AS n FROM t;
+CREATE VIEW doubled AS SELECT who AS owner, n, n + n AS twice FROM parsed;
+
+CREATE VIEW joined WITH (security_barrier) AS SELECT who, n FROM parsed JOIN allowed USING (who);
+SELECT * FROM joined ORDER BY 1;
+SELECT * FROM joined WHERE who = 9;
+SELECT a, (SELECT max(n) FROM joined WHERE who = a) FROM generate_series(1, 9) a ORDER BY 1;
+SELECT * FROM (VALUES (1), (9)) v (who) LEFT JOIN joined USING (who) ORDER BY 1;
+SELECT * FROM joined ORDER BY who DESC LIMIT 1;
+SELECT * FROM joined ORDER BY 1 FOR UPDATE;
+
+CREATE VIEW semi WITH (security_barrier) AS SELECT * FROM doubled WHERE owner IN (TABLE allowed);
+SELECT * FROM semi ORDER BY 1;
+CREATE VIEW anti WITH (security_barrier) AS
+  SELECT * FROM doubled WHERE NOT EXISTS (SELECT FROM allowed WHERE who + 5 = owner);
+SELECT * FROM anti ORDER BY 1;
+CREATE VIEW volatile_filter WITH (security_barrier) AS SELECT * FROM doubled WHERE owner + random() < 5;
+SELECT * FROM volatile_filter ORDER BY 1;
+CREATE VIEW grouped WITH (security_barrier) AS
+  WITH c AS (SELECT who, s::numeric(5, 1) AS n FROM t) SELECT n, sum(n) FROM c JOIN allowed USING (who) GROUP BY n;
+SELECT * FROM grouped ORDER BY 1;
+CREATE VIEW ranked WITH (security_barrier) AS
+  SELECT who, rank() OVER (ORDER BY n) FROM parsed JOIN allowed USING (who)
+  UNION ALL SELECT who, twice FROM doubled, allowed WHERE who = owner;
+SELECT * FROM ranked ORDER BY 1, 2;
+CREATE VIEW sideways WITH (security_barrier) AS
+  SELECT t.who, n FROM t, LATERAL (SELECT s::int AS n) x WHERE t.who IN (TABLE allowed);
+SELECT * FROM sideways ORDER BY 1;
+
+-- Only strict expressions can be computed after an outer join.
+CREATE VIEW extended WITH (security_barrier) AS
+  SELECT * FROM allowed LEFT JOIN (
+    SELECT who, s::int + 1 AS n, 7 AS seven, coalesce(s, '-') AS shown,
+      who + 1 / coalesce(who, 0) AS mixed FROM t) x USING (who);
+SELECT * FROM extended ORDER BY 1;
+CREATE VIEW both_sides WITH (security_barrier) AS
+  SELECT * FROM (SELECT who, who + 1 AS a, concat(who) AS b FROM allowed) l
+    FULL JOIN (SELECT who, who * 2 AS c, concat(who) AS d FROM t) r USING (who);
+SELECT * FROM both_sides ORDER BY 1;
+
+-- A volatile column is still computed once for each row of its subquery.
+CREATE VIEW drawn WITH (security_barrier) AS
+  SELECT r, n FROM (SELECT who, random() AS r, who + 1 AS n FROM t) x JOIN allowed USING (who);
+SELECT count(DISTINCT r), sum(n) FROM drawn;
