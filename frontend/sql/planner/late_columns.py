@@ -17,21 +17,22 @@ _Computed = list[tuple[logical.Column, logical.Expression]]
 
 def compute_late(view: logical.Plan) -> logical.Plan:
     """Return the view's plan with the columns that can fail moved above its joins and filters."""
-    return walk.rewrite_plans(view, _compute_below)
+    return walk.rewrite_plans(view, _compute_below, subqueries=True)
 
 
 def _compute_below(plan: logical.Plan) -> logical.Plan:
-    before = getattr(plan, "input", None)
+    name = "left" if isinstance(plan, logical.Join) and plan.lateral else "input"
+    before = getattr(plan, name, None)
     if isinstance(plan, logical.Filter) or not isinstance(before, logical.Filter | logical.Join):
         return plan
     steps: list[_Computed] = []
     source = _take_out(before, frozenset(), steps, is_nullable=False)
     if all(is_leakproof(value) for step in steps for _, value in step):
         return plan
-    for step in filter(None, steps):
+    for step in steps:
         source = _extended(source, step)
     source = logical.Project(columns=before.columns, input=source, expressions=tuple(map(reference, before.columns)))
-    return replace(plan, input=source)  # type: ignore[call-arg]
+    return replace(plan, **{name: source})  # type: ignore[arg-type]
 
 
 def _take_out(plan: logical.Plan, needed: frozenset[int], steps: list[_Computed], *, is_nullable: bool) -> logical.Plan:
@@ -78,6 +79,8 @@ def _extended(source: logical.Plan, computed: _Computed) -> logical.Plan:
     """Return `source` with further columns."""
     present = walk.produced_columns(source)
     added = [(column, value) for column, value in computed if column.id not in present]
+    if not added:  # or each level of a nested view would double the number of projections
+        return source
     columns = (*source.columns, *[column for column, _ in added])
     expressions = (*map(reference, source.columns), *[value for _, value in added])
     return logical.Project(columns=columns, input=source, expressions=expressions)

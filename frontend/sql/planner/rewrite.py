@@ -386,7 +386,7 @@ def _tests_own_conditions_first(plan: logical.Plan) -> bool:
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
     """Push conditions into a security barrier. Those that could leak hidden rows always stay above it."""
     is_ordered = _tests_own_conditions_first(plan.input)
-    if not is_ordered:
+    if not is_ordered or has_subquery(plan.input):
         plan = replace(plan, input=compute_late(plan.input))
     leaking = set() if is_ordered or not conditions else leaking_columns(plan.input)
     down, above = split(

@@ -31,6 +31,22 @@ SELECT * FROM ranked ORDER BY 1, 2;
 CREATE VIEW sideways WITH (security_barrier) AS
   SELECT t.who, n FROM t, LATERAL (SELECT s::int AS n) x WHERE t.who IN (TABLE allowed);
 SELECT * FROM sideways ORDER BY 1;
+CREATE VIEW expanded WITH (security_barrier) AS
+  SELECT who, m FROM parsed JOIN allowed USING (who), generate_series(n, n) m;
+SELECT * FROM expanded ORDER BY 1;
+CREATE VIEW nested WITH (security_barrier) AS
+  SELECT who, (SELECT max(n) FROM parsed JOIN allowed USING (who)),
+    ARRAY(SELECT n FROM parsed p WHERE p.who IN (TABLE allowed) AND p.who >= a.who ORDER BY 1) FROM allowed a;
+SELECT * FROM nested ORDER BY 1;
+CREATE VIEW deep WITH (security_barrier) AS WITH c0 AS (TABLE parsed),
+  c1 AS (SELECT * FROM c0 WHERE who < 5), c2 AS (SELECT * FROM c1 WHERE who < 5),
+  c3 AS (SELECT * FROM c2 WHERE who < 5), c4 AS (SELECT * FROM c3 WHERE who < 5),
+  c5 AS (SELECT * FROM c4 WHERE who < 5), c6 AS (SELECT * FROM c5 WHERE who < 5),
+  c7 AS (SELECT * FROM c6 WHERE who < 5), c8 AS (SELECT * FROM c7 WHERE who < 5),
+  c9 AS (SELECT * FROM c8 WHERE who < 5), c10 AS (SELECT * FROM c9 WHERE who < 5),
+  c11 AS (SELECT * FROM c10 WHERE who < 5), c12 AS (SELECT * FROM c11 WHERE who < 5)
+  TABLE c12;
+SELECT * FROM deep ORDER BY 1;
 
 -- Only strict expressions can be computed after an outer join.
 CREATE VIEW extended WITH (security_barrier) AS
