@@ -9,16 +9,29 @@ from __future__ import annotations
 import os
 from time import monotonic
 
-from deploy.cli.main import main
+from deploy.cli import main as cli
+from deploy.node import worker_process, worker_supervisor
 from frontend.session.state import strict
 from frontend.sql.dsql import rules, transaction
 
 OBJECTS_MAX = 40
 """In place of the limits on tables, views and sequences. Creating 11,000 objects would take too long."""
 
-if __name__ == "__main__":
+
+def _install() -> None:
     transaction.clock = lambda: monotonic() + os.path.getsize(os.environ["TEST_CLOCK_FILE"])
     strict.CHECK_SECONDS = 0.05
     for rule in rules.OBJECT_COUNTS:
         rule.maximum = min(rule.maximum, OBJECTS_MAX)
-    main()
+
+
+def main(parent: int) -> None:
+    """Run a worker of the process `parent`."""
+    _install()
+    worker_process.main(parent)
+
+
+if __name__ == "__main__":
+    _install()
+    worker_supervisor.WORKER_MODULE = "tests.compat.dsql_node"
+    cli.main()

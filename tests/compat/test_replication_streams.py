@@ -16,7 +16,7 @@ import psycopg
 import pytest
 from psycopg import pq
 
-from tests.frontend.offload.test_workers import metric
+from tests.frontend.offload.test_workers import metric, wait_until
 from tests.server import Server
 
 START = "START_REPLICATION SLOT stream LOGICAL 0/0 (proto_version '1', publication_names 'stream')"
@@ -289,4 +289,4 @@ def test_client_far_behind_gets_the_same_changes_from_a_worker(
             received.append(message[25:])
     connection.finish()
     assert received == expected
-    assert metric(boreal, "boreal_copies_made_total") > forks_before
+    wait_until(lambda: metric(boreal, "boreal_copies_made_total") > forks_before)  # workers report once a second
