@@ -44,6 +44,16 @@ def write_file(disk: Disk, path: str, content: bytes) -> None:
     disk.fsync_directory(path.rpartition("/")[0])
 
 
+def remove_durably(disk: Disk, path: str) -> None:
+    """Remove a file so that no crash brings it back. Raises NodeFatal.
+
+    A log segment that came back could follow a gap or a torn write, and both count as corruption.
+    """
+    with fatal_io(f"cannot remove {path}"):
+        disk.remove(path)
+        disk.fsync_directory(path.rpartition("/")[0])
+
+
 def encode_checked(value: object) -> bytes:
     """Encode a value as a CRC-32 followed by msgpack."""
     data = msgspec.msgpack.encode(value)

@@ -26,7 +26,7 @@ ahead of the Raft log, which would otherwise be treated as corruption. It is rem
 **If the peers no longer retain the needed events**, the member first fetches the base snapshot
 (`journal.feeds.base_transfer`), restarts, and continues from it.
 
-The adjudicator restarts at the end of the event log and reloads the events of the last window from it on demand.
+After each batch, the adjudicator restarts at the end of the event log. It reloads the last window on demand.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from contextlib import aclosing
 from typing import Protocol
 
 from journal.configuration import Peer
-from journal.disk_files import fatal_io, read_file, write_file
+from journal.disk_files import fatal_io, read_file, remove_durably, write_file
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
@@ -83,9 +83,7 @@ def write_mark(disk: Disk, directory: str, mark: CatchUpMarker) -> None:
 
 def remove_mark(disk: Disk, directory: str) -> None:
     """Remove the catch-up marker durably. Raises NodeFatal."""
-    with fatal_io(f"cannot remove {directory}/{_MARK}"):
-        disk.remove(f"{directory}/{_MARK}")
-        disk.fsync_directory(directory)
+    remove_durably(disk, f"{directory}/{_MARK}")
 
 
 class LaggingMember(Protocol):

@@ -40,7 +40,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from journal.disk_files import DISK_FULL, fatal_io
+from journal.disk_files import DISK_FULL, fatal_io, remove_durably
 from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 from journal.event import (
@@ -759,7 +759,7 @@ class EventLog:
             if head is None or head.kind != KIND_HEADER:
                 if newest and head is None:
                     # The machine crashed while the segment was being created.
-                    self._disk.remove(path)
+                    remove_durably(self._disk, path)
                     return None
                 raise CorruptData(f"{path} at offset 0: no segment header")
             header = decode_header(path, head.payload)

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from journal.disk_files import fatal_io, read_file
+from journal.disk_files import fatal_io, read_file, remove_durably
 from journal.environment import Disk, DiskFile
 from journal.log import timelines
 from journal.log.event_records import KIND_HEADER, first_timestamp
@@ -124,7 +124,7 @@ class EventSegments:
         """Delete and return the newest segment, which must not contain any complete event."""
         segment = self.all.pop()
         self._files.pop(segment.header.sequence, None)
-        self._disk.remove(segment.path)
+        remove_durably(self._disk, segment.path)
         return segment
 
     def close(self) -> None:

@@ -41,7 +41,7 @@ from typing import Any
 import msgspec
 from pysyncobj.journal import Journal
 
-from journal.disk_files import DISK_FULL, fatal_io
+from journal.disk_files import DISK_FULL, fatal_io, remove_durably
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 from journal.event import EntryKind, UnknownFormat
@@ -569,9 +569,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     def _remove(self, segment: _Segment) -> None:
         """Delete a segment durably, so that a crash cannot leave an older segment without its successor."""
         segment.file.close()
-        with fatal_io(f"Raft log: cannot remove {segment.path}"):
-            self._disk.remove(segment.path)
-            self._disk.fsync_directory(self._directory)
+        remove_durably(self._disk, segment.path)
 
     def _note_membership(self, index: int) -> None:
         self.memberships.append(index)
@@ -635,7 +633,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
                 raise CorruptData(f"{path} at offset 0: no segment header")
             # The machine crashed while the segment was being created, so nothing in it was acknowledged.
             file.close()
-            self._disk.remove(path)
+            remove_durably(self._disk, path)
             return
         if head.kind != _KIND_HEADER:
             raise CorruptData(f"{path} at offset 0: record kind {head.kind} instead of a segment header")

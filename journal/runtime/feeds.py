@@ -233,6 +233,9 @@ class Feeds:
         Raises:
             FeedRefused: This member has paused for lack of disk space. The events have been published.
         """
+        # Open transactions advance their snapshots past these events unless the adjudicator predicts a conflict. A new
+        # one reads them from the event log only if it is asked.
+        self._machine.adjudicator = adjudicator_for(self.events, self._settings)
         self._machine.publish_from_feed(events)
         last = events[-1]
         self._clock.observe(last.commit_ts)

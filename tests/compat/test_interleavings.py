@@ -51,6 +51,9 @@ _STABLE_SECONDS_MAX = 60.0
 _ENDS = " -- ends"
 """Suffix for a statement that blocks but then finishes without another session's help."""
 
+_FREES = " -- frees all"
+"""Suffix for a statement that ends all waits. A cluster releases a transaction's advisory locks after its COMMIT."""
+
 _IN_WORKER = " -- in a copy"
 """Suffix for a statement that must run in a forked worker, which sees row locks as of the fork.
 
@@ -128,6 +131,8 @@ class Stage:
             waited = {each for each, other in self._actors.items() if other.is_busy}
             actor.send(sql.removesuffix(_ENDS))
             self._wait_until_stable(must_end=actor if sql.endswith(_ENDS) else None)
+            for each in waited if sql.endswith(_FREES) else ():
+                self._wait_until_stable(must_end=self._actors[each])
             if actor.is_busy:  # Let its deadlock check pass, so that the victim is the session that closes a cycle.
                 time.sleep(0.05)
             told.append(f"{number} {sql}")

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from random import Random
 from typing import Any, cast
 
@@ -740,3 +740,29 @@ def test_a_member_with_another_conflict_window_gets_no_entries(caplog: pytest.Lo
         assert other.frontier.position < position
 
     three(work)
+
+
+def test_conflicts_are_predicted_with_every_event_that_a_feed_has_delivered() -> None:
+    """Otherwise a READ COMMITTED transaction would advance its snapshot past a change of its rows, and overwrite it."""
+
+    async def work(cluster: Cluster) -> None:
+        number = cluster.number_of((await cluster.followers())[0])
+        snapshot = (await fill(cluster, 1, 5)).commit_ts
+        await cluster.crash(number, Loss.NOTHING)
+        await fill(cluster, 6, 60)
+        chunks = [[(PREFIX + b"L%05d" % each, b"y" * 100, 0) for each in range(20_000)]]
+        assert (await (await cluster.leader()).propose_large(Proposal(900, 0), chunks)).committed
+        await compact(cluster)
+        again = await cluster.start(number)
+        outcomes = set()
+
+        def predict(events: Sequence[Event]) -> None:
+            if events[-1].position >= 6:
+                verdict = again.adjudicator.predict_conflict(0, snapshot, {PREFIX + b"6": (b"", 1)}, {}, (), {})
+                outcomes.add(verdict and verdict.outcome)
+
+        again.subscribe(predict, again.frontier.position)
+        await reached(again, 66)
+        assert outcomes == {Outcome.CONFLICT}
+
+    three(work, entry_bytes_max=128 << 10)

@@ -502,3 +502,18 @@ def test_an_fsync_that_fails_for_lack_of_space_stops_the_recovery() -> None:
     disk.fail("synchronize", errno.ENOSPC)
     with pytest.raises(NodeFatal, match="cannot prepare"):
         opened(disk)
+
+
+def test_a_segment_without_a_header_stays_removed_after_another_crash() -> None:
+    """If it came back, a torn write in the segment before it would count as corruption."""
+    disk = SimulatedDisk()
+    log = opened(disk)
+    log.add(b"first", 1, 1)
+    log.fsync()
+    disk.open(f"{DIRECTORY}/raft-0000000002.log", create=True).allocate(4096)
+    disk.fsync_directory(DIRECTORY)
+    log = opened(disk)
+    log.add(b"x" * 2000, 2, 1)
+    log.flush()
+    for seed in range(20):
+        assert opened(disk.after_crash(Random(seed), Loss.SOME))[0] == (b"first", 1, 1)
