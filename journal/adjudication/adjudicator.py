@@ -310,6 +310,8 @@ class Adjudicator:
         snapshot = reached = proposal.snapshot
         if proposal.reads:
             return snapshot  # SERIALIZABLE: every step would have to look up all keys read
+        if proposal.fragments != (0 if staged is None else staged.fragments_count):
+            return snapshot  # This member lags, and cannot check the keys that it lacks.
         if snapshot < self.known_since:
             self._recall(snapshot)
         is_bulk = self.is_bulk(proposal, staged)

@@ -111,6 +111,10 @@ class LaggingMember(Protocol):
         """Publish events that have been appended to the event log."""
         ...
 
+    def require_room(self) -> None:
+        """Raise FeedRefused if the member has no disk space for further events."""
+        ...
+
     async def continue_after(self, cut: FeedCut) -> None:
         """Make the received events durable and resume Raft replication after `cut`, the last Raft entry they cover."""
         ...
@@ -188,6 +192,7 @@ class CatchUp:
                     adopt_timelines(events, message)
                 elif isinstance(message, FeedRecords):
                     await self._take(peer, message)
+                    member.require_room()  # only between messages, when all that was appended has been published
                     await asyncio.sleep(0)  # reading a frame that is already buffered does not yield
                 elif isinstance(message, FeedCut):
                     await self._end(peer, message)

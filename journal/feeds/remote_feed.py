@@ -211,6 +211,8 @@ class FeedServer:
         """Send the messages, and sleep between them to keep the feed within its share of the event loop's time."""
         worked_seconds, began = 0.0, self._monotonic()
         for message in messages:
+            if writer.is_closing():  # uvloop would raise RuntimeError
+                raise ConnectionResetError("the peer has closed the feed")
             write_frame(writer, _encode(message))
             if isinstance(message, FeedCut):
                 return

@@ -228,11 +228,7 @@ class Feeds:
                 writer.close()
 
     def take_records(self, events: list[Event]) -> None:
-        """Publish events received from a feed, and deliver the verdicts of any proposals that this node forwarded.
-
-        Raises:
-            FeedRefused: This member has paused for lack of disk space. The events have been published.
-        """
+        """Publish events received from a feed, and deliver the verdicts of proposals that this node forwarded."""
         # Open transactions advance their snapshots past these events unless the adjudicator predicts a conflict. A new
         # one reads them from the event log only if it is asked.
         self._machine.adjudicator = adjudicator_for(self.events, self._settings)
@@ -244,6 +240,9 @@ class Feeds:
                 if not event.more:
                     verdict = Verdict(Outcome.COMMITTED, event.position, event.commit_ts)
                     self._applier.answer(self._forwarder.take(event.txid), verdict)
+
+    def require_room(self) -> None:
+        """Raise FeedRefused if this member has paused for lack of disk space."""
         if self._transport.is_paused:
             raise FeedRefused("this member's disk is full")
 

@@ -10,6 +10,7 @@ interrupted at a random point by a restart that rebuilds the state from events, 
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from collections.abc import Generator
 from random import Random
@@ -36,6 +37,7 @@ from journal.event import (
     decode_writes,
     encode_writes,
 )
+from journal.proposals.large_transaction import renew
 from tests.soak import examples
 
 REL = b"\x00\x00\x00\x07"
@@ -514,3 +516,14 @@ def test_fragment_declares_its_key_count_and_relations() -> None:
     keys_count, relations = relations_of(writes, [(OTHER + b"\0\1y", int(LockStrength.KEY_SHARE))])
     assert keys_count == 2
     assert dict(relations) == {REL: LockStrength.EXCLUSIVE, OTHER: LockStrength.KEY_SHARE}
+
+
+@pytest.mark.parametrize("has_some", [False, True])
+def test_a_member_that_lacks_fragments_does_not_renew_the_snapshot(has_some: bool) -> None:
+    """The missing keys may conflict, and the leader would check them only from the new snapshot on."""
+    adjudicator = Adjudicator()
+    assert adjudicator.judge(Proposal(1, 0, [(KEY, b"v", 1)]), 10).committed
+    header, staged = staged_of(Proposal(2, 0, [(OTHER + b"\0\0x", b"v", 1)]), keeps_keys=True)
+    assert asyncio.run(renew(adjudicator, header, staged)) == 10
+    header.fragments += 1
+    assert asyncio.run(renew(adjudicator, header, staged if has_some else None)) == 0

@@ -645,6 +645,9 @@ class StaleFeed:
     def take_records(self, events: list[Event]) -> None:
         raise AssertionError(events)
 
+    def require_room(self) -> None:
+        raise AssertionError
+
     async def open(self, peer: Peer, *_: object, **options: object) -> AsyncIterator[object]:
         self.asked.append(peer.name)
         yield FeedHeader("", configuration_of([]))
@@ -765,4 +768,30 @@ def test_conflicts_are_predicted_with_every_event_that_a_feed_has_delivered() ->
         await reached(again, 66)
         assert outcomes == {Outcome.CONFLICT}
 
+    three(work, entry_bytes_max=128 << 10)
+
+
+def test_a_catch_up_that_pauses_for_disk_space_publishes_each_part_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work(cluster: Cluster) -> None:
+        number = cluster.number_of((await cluster.followers())[0])
+        await fill(cluster, 1, 5)
+        await cluster.crash(number, Loss.NOTHING)
+        await fill(cluster, 6, 60)
+        chunks = [[(PREFIX + b"L%05d" % each, b"y" * 100, 0) for each in range(20_000)]]
+        assert (await (await cluster.leader()).propose_large(Proposal(900, 0), chunks)).committed
+        await compact(cluster)
+        again = await cluster.start(number)
+        after = again.frontier.position
+        published: list[tuple[int, int]] = []
+
+        def pause(events: Sequence[Event]) -> None:
+            published.extend((event.position, event.part) for event in events)
+            again.transport.is_paused = True
+            asyncio.get_running_loop().call_soon(setattr, again.transport, "is_paused", False)
+
+        again.subscribe(pause, after)
+        await reached(again, 66)
+        assert published == [(event.position, event.part) for event in again.events.read(after + 1)]
+
+    monkeypatch.setattr(catch_up, "RETRY_SECONDS", 0.0)
     three(work, entry_bytes_max=128 << 10)
