@@ -40,13 +40,12 @@ class FakeConsensus:
 
 def test_notification_is_sent_at_the_earliest_deadline() -> None:
     """Check that a witness's longer delay does not postpone a follower's, and that no timer fires early."""
+    loop = SimulatedLoop(lambda: 0.0)
 
     async def work() -> None:
         announced: list[float] = []
-        news = CommitNotification(
-            asyncio.get_running_loop(), FakeConsensus(), lambda: announced.append(time.monotonic())
-        )
-        began = time.monotonic()
+        news = CommitNotification(loop, FakeConsensus(), lambda: announced.append(loop.time()))
+        began = loop.time()
         news.schedule(0.05)
         news.schedule(0.04)
         news.schedule(0.08)
@@ -62,7 +61,7 @@ def test_notification_is_sent_at_the_earliest_deadline() -> None:
             await asyncio.sleep(0.001)
         assert announced[1] - announced[0] < 0.5
 
-    run(work())
+    loop.run_until_complete(work(), seconds_max=10)
 
 
 def test_very_short_delay_notifies_once() -> None:
