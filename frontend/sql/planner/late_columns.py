@@ -21,8 +21,8 @@ def compute_late(view: logical.Plan) -> logical.Plan:
 
 
 def _compute_below(plan: logical.Plan) -> logical.Plan:
-    name = "left" if isinstance(plan, logical.Join) and plan.lateral else "input"
-    before = getattr(plan, name, None)
+    """Compute the columns of the joins and filters below `plan` just before `plan` reads them."""
+    before = plan.left if isinstance(plan, logical.Join) and plan.lateral else getattr(plan, "input", None)
     if isinstance(plan, logical.Filter) or not isinstance(before, logical.Filter | logical.Join):
         return plan
     steps: list[_Computed] = []
@@ -32,7 +32,7 @@ def _compute_below(plan: logical.Plan) -> logical.Plan:
     for step in steps:
         source = _extended(source, step)
     source = logical.Project(columns=before.columns, input=source, expressions=tuple(map(reference, before.columns)))
-    return replace(plan, **{name: source})  # type: ignore[arg-type]
+    return walk.map_children(plan, lambda child: source if child is before else child)
 
 
 def _take_out(plan: logical.Plan, needed: frozenset[int], steps: list[_Computed], *, is_nullable: bool) -> logical.Plan:
