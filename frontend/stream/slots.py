@@ -346,7 +346,18 @@ class Slots:
                 self.held.pop(name, None)
             done(result)
 
-        self.change(name, make, dropped, provenance)
+        if self._stored(name) is not None:
+            self.change(name, make, dropped, provenance)
+            return
+        # DROP SUBSCRIPTION drops the slot of a worker that it has just ended, and ignores 42704. The slot's creation
+        # may still be on its way through the journal, so wait for a write that follows it.
+        fence = [(guard_key(name), b"", int(WriteKind.DELETE))]
+        proposal = Proposal(self._node.next_transaction_id(), self._node.view.snapshot, fence, provenance=provenance)
+        self._node.journal.propose(proposal, lambda _: self.change(name, make, dropped, provenance))
+
+    def undo_creation(self, slot: Slot) -> None:
+        """Drop a slot whose statement has failed, without waiting, unless a session has begun to use it."""
+        self.change(slot.name, lambda before: None if before == slot else before, lambda _: None)
 
     def hold(self, name: str, database: int, pid: int, done: Done) -> None:
         """Acquire a slot so that local session `pid` can stream from it.

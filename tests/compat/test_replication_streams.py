@@ -18,6 +18,7 @@ from psycopg import pq
 
 from tests.frontend.offload.test_workers import metric, wait_until
 from tests.server import Server
+from tests.soak import needs_full_node
 
 START = "START_REPLICATION SLOT stream LOGICAL 0/0 (proto_version '1', publication_names 'stream')"
 SECONDS_MAX = 30.0
@@ -290,3 +291,33 @@ def test_client_far_behind_gets_the_same_changes_from_a_worker(
     connection.finish()
     assert received == expected
     wait_until(lambda: metric(boreal, "boreal_copies_made_total") > forks_before)  # workers report once a second
+
+
+@needs_full_node("it stops the process that has the sessions")
+@pytest.mark.parametrize(
+    ("sql", "sqlstates"),
+    [("SELECT pg_cancel_backend({})", [b"57014", None]), ("SELECT pg_drop_replication_slot('raced')", [None, None])],
+)
+def test_slot_can_be_canceled_or_dropped_during_creation(
+    boreal: Server, setup: Connection, sql: str, sqlstates: list[bytes | None]
+) -> None:
+    """DROP SUBSCRIPTION ends a worker that may be creating its slot, and then drops that slot if it exists.
+
+    The node is stopped while both statements arrive. It may still run them in another order, so the test has retries.
+    """
+    assert boreal.process is not None
+    with boreal.connect() as creator:
+        for _ in range(20):
+            creator.execute("SELECT")
+            os.kill(boreal.process.pid, signal.SIGSTOP)
+            creator.pgconn.send_query(b"SELECT pg_create_logical_replication_slot('raced', 'pgoutput')")
+            setup.pgconn.send_query(sql.format(creator.info.backend_pid).encode())
+            os.kill(boreal.process.pid, signal.SIGCONT)
+            results = [result for each in (creator, setup) for result in iter(each.pgconn.get_result, None)]
+            if [each.error_field(pq.DiagnosticField.SQLSTATE) for each in results] == sqlstates:
+                break
+            setup.execute("SELECT pg_drop_replication_slot('raced')")
+        else:
+            pytest.fail("the second statement never found the slot's creation")
+    setup.execute("INSERT INTO stream DEFAULT VALUES")  # This commits after the slot.
+    wait_for(setup, "SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = 'raced')")

@@ -242,7 +242,7 @@ def test_truncate_and_table_rewrite(pair: Pair) -> None:
     )
     pair.ours.execute("insert into parent values (4, 4)")
     pair.wait_until_equal("parent")
-    pair.theirs.execute("alter subscription s set publication everything")
+    pair.theirs.execute("alter subscription s set publication everything with (copy_data = false)")
 
 
 def test_changes_that_could_violate_unique_constraints(pair: Pair) -> None:

@@ -148,7 +148,8 @@ class SessionSlots:
             name, PLUGIN, point.lsn, role, point.snapshot, *holder, is_temporary=temporary, database=self.database
         )
         create = partial(self.slots.create, slot, provenance=self.context.provenance())
-        yield from self.wait_for_verdict(create, partial(self._drop_later, name) if temporary else None)
+        undo = partial(self._drop_later, name) if temporary else partial(self.slots.undo_creation, slot)
+        yield from self.wait_for_verdict(create, undo)
         if temporary:
             self.temporary.append(name)
         self.context.audit("slot created", slot=name)
