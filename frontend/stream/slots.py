@@ -199,6 +199,7 @@ class Slots:
     Attributes:
         held: By slot name, the process ID of the local session that streams from the slot or created it as a temporary
             slot.
+        changing: The slot's name for each change of this node that awaits its verdict.
         counters: Statistics by slot name.
         is_sibling: Checks whether a node number is that of another process of this node (`workers`).
     """
@@ -206,6 +207,7 @@ class Slots:
     def __init__(self, node: Node) -> None:
         self._node = node
         self.held: dict[str, int] = {}
+        self.changing: list[str] = []
         self.counters: defaultdict[str, SlotCounters] = defaultdict(SlotCounters)
         self.is_sibling: Callable[[int], bool] = lambda node_id: False
         self._cleaning: set[str] = set()
@@ -275,11 +277,13 @@ class Slots:
         )
 
         def decided(verdict: Verdict) -> None:
+            self.changing.remove(name)
             if verdict.outcome in _LOST and attempt < ATTEMPTS_MAX:
                 self.change(name, make, done, provenance, attempt + 1, also)
             else:
                 done(verdict if verdict.committed else refusal(verdict))
 
+        self.changing.append(name)
         self._node.journal.propose(proposal, decided)
 
     def require_new(self, name: str, uncommitted_count: int = 0) -> None:
@@ -346,18 +350,24 @@ class Slots:
                 self.held.pop(name, None)
             done(result)
 
+        def fenced(verdict: Verdict) -> None:
+            if verdict.committed:
+                self.change(name, make, dropped, provenance)
+            else:
+                done(refusal(verdict))
+
         if self._stored(name) is not None:
             self.change(name, make, dropped, provenance)
             return
         # DROP SUBSCRIPTION drops the slot of a worker that it has just ended, and ignores 42704. The slot's creation
         # may still be on its way through the journal, so wait for a write that follows it.
-        fence = [(guard_key(name), b"", int(WriteKind.DELETE))]
+        fence = [(guard_key(""), b"", int(WriteKind.UNCHECKED))]
         proposal = Proposal(self._node.next_transaction_id(), self._node.view.snapshot, fence, provenance=provenance)
-        self._node.journal.propose(proposal, lambda _: self.change(name, make, dropped, provenance))
+        self._node.journal.propose(proposal, fenced)
 
-    def undo_creation(self, slot: Slot) -> None:
-        """Drop a slot whose statement has failed, without waiting, unless a session has begun to use it."""
-        self.change(slot.name, lambda before: None if before == slot else before, lambda _: None)
+    def revert(self, before: Slot | None, after: Slot) -> None:
+        """Try to undo the change of a canceled statement, without waiting, unless the slot has changed again."""
+        self.change(after.name, lambda current: before if current == after else current, lambda _: None)
 
     def hold(self, name: str, database: int, pid: int, done: Done) -> None:
         """Acquire a slot so that local session `pid` can stream from it.

@@ -319,5 +319,31 @@ def test_slot_can_be_canceled_or_dropped_during_creation(
             setup.execute("SELECT pg_drop_replication_slot('raced')")
         else:
             pytest.fail("the second statement never found the slot's creation")
-    setup.execute("INSERT INTO stream DEFAULT VALUES")  # This commits after the slot.
-    wait_for(setup, "SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = 'raced')")
+        creator.execute("SELECT pg_create_logical_replication_slot('raced', 'pgoutput')")
+        creator.execute("SELECT pg_drop_replication_slot('raced')")
+
+
+def test_dropping_a_missing_slot_does_not_conflict_with_a_new_webhook(boreal: Server, setup: Connection) -> None:
+    with boreal.connect() as other, other.transaction():
+        other.execute("SELECT sys.create_webhook('hook', 'http://127.0.0.1:1/')")
+        with pytest.raises(psycopg.errors.UndefinedObject):
+            setup.execute("SELECT pg_drop_replication_slot('hook')")
+    setup.execute("SELECT sys.drop_webhook('hook')")
+
+
+@pytest.mark.long
+def test_cancel_while_a_slot_advances_loses_no_changes(boreal: Server, setup: Connection) -> None:
+    """A cancel that comes after the function has returned does lose them, but only if the statement is preempted."""
+    read = b"""SELECT FROM pg_logical_slot_get_binary_changes(
+        'stream', NULL, NULL, 'proto_version', '1', 'publication_names', 'stream')"""
+    delay_seconds, lost_count = 0.001, 0
+    with boreal.connect() as reader:
+        for _ in range(40):
+            setup.execute("INSERT INTO stream DEFAULT VALUES")
+            reader.pgconn.send_query(read)
+            time.sleep(delay_seconds)
+            setup.execute("SELECT pg_cancel_backend(%s)", [reader.info.backend_pid])
+            (result,) = iter(reader.pgconn.get_result, None)
+            lost_count += not (result.ntuples or setup.execute(read).rowcount)
+            delay_seconds *= 0.7 if result.ntuples else 1.2  # This aims at the commit, which ends the statement.
+    assert lost_count <= 3

@@ -142,6 +142,7 @@ class ReplicationSession(Session):
         self._answer_row(names, types, (None, None, None), "READ_REPLICATION_SLOT")
 
     def _create(self, command: replication_commands.CreateSlot) -> Steps[None]:
+        yield from self.slots.wait_for_changes(command.name)
         self.services.slots.require_new(command.name)
         refusal = self._snapshot_refusal(command.snapshot)
         if refusal:

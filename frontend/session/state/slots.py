@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 POLL_SECONDS = 1.0
 LARGE_WAIT_SECONDS = 0.002
 WAIT_SECONDS = 0.1
-"""Interval between attempts to drop a slot that is in use."""
+"""Interval between checks of a slot that is in use or being changed."""
 
 
 class SessionSlots:
@@ -107,6 +107,11 @@ class SessionSlots:
         if isinstance(results[0], SqlError):
             raise results[0]
 
+    def wait_for_changes(self, name: str) -> Steps[None]:
+        """Wait for this node's pending changes of a slot, so that a client's retry follows `Slots.revert`."""
+        while name in self.slots.changing:
+            yield WAIT_SECONDS
+
     def end(self) -> Steps[int]:
         """Return the LSN after the last committed event.
 
@@ -131,6 +136,7 @@ class SessionSlots:
         Raises:
             SqlError: 58P01 for an unknown output plugin; 42710 if the name is in use.
         """
+        yield from self.wait_for_changes(name)
         self.slots.require_new(name)
         if plugin != PLUGIN:
             raise SqlError(
@@ -148,7 +154,7 @@ class SessionSlots:
             name, PLUGIN, point.lsn, role, point.snapshot, *holder, is_temporary=temporary, database=self.database
         )
         create = partial(self.slots.create, slot, provenance=self.context.provenance())
-        undo = partial(self._drop_later, name) if temporary else partial(self.slots.undo_creation, slot)
+        undo = partial(self._drop_later, name) if temporary else partial(self.slots.revert, None, slot)
         yield from self.wait_for_verdict(create, undo)
         if temporary:
             self.temporary.append(name)

@@ -137,6 +137,7 @@ class SlotFunctions:
         If `consumes` is true, the slot advances past them. A retry of the statement reads them again nevertheless.
         """
         self._require_permission()
+        yield from self._session.wait_for_changes(name)
         slot = self._usable(name)
         require_database(slot, self._session.database)
         output = output_of(options, name)
@@ -159,7 +160,8 @@ class SlotFunctions:
                 unread[name] = replace(slot, confirmed_lsn=reached)
         if consumes and reached > slot.confirmed_lsn:
             yield from self._session.wait_for_verdict(
-                partial(self._slots.move, slot, reached, self._session.process_id)
+                partial(self._slots.move, slot, reached, self._session.process_id),
+                partial(self._slots.revert, slot, replace(slot, confirmed_lsn=reached)),
             )
         return rows
 
