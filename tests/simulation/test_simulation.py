@@ -60,6 +60,7 @@ def test_seeds(first: int) -> None:
         strong_reads += sum(result.history.strong_reads.values())
         terms += result.figures["terms"]
         struck.update(result.counts)
+        gc.collect()  # Full collections are otherwise so rare that finished runs take gigabytes.
     # A slice of seeds with no activity would prove nothing.
     assert commits > 10 * SLICE
     assert strong_reads > SLICE
