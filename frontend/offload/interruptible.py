@@ -13,6 +13,7 @@ message handler and pay nothing for being offloadable, because they are recogniz
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator
 from itertools import accumulate
 from types import CodeType, FrameType
@@ -211,10 +212,13 @@ def is_switching_context(innermost: FrameType | None) -> bool:
 def is_preemptible(frame: FrameType) -> bool:
     """Check whether the function in this frame may be preempted at any instruction.
 
-    Generated code (plans, row encoders, methods of named tuples) belongs to no module and is always preemptible.
+    Generated code (plans, row encoders, methods of named tuples) belongs to no module and is preemptible. Finalizers
+    are not, because Python ignores their exceptions. They include the cleanup of a generator that is being closed.
     """
     code = frame.f_code
     if code.co_name == "__del__":
+        return False
+    if isinstance(end := sys.exception(), GeneratorExit) and end.__traceback__ and end.__traceback__.tb_frame is frame:
         return False
     if code.co_filename.startswith("<") and not code.co_filename.startswith("<frozen "):
         return True

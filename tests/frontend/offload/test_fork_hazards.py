@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -11,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontend.offload.interruptible import Offloaded
+from frontend.offload.interruptible import Offloaded, is_preemptible
 from frontend.offload.worker_pool import Worker, WorkerPool
 from storage.fork_pin import inherited_iterators
 from storage.local.write_spill import Overflow
@@ -57,6 +58,14 @@ def test_a_statement_is_forked_again_if_python_ignored_the_exception(workers: Wo
         with suppress(Offloaded):
             workers.offload(None)
     assert len(workers.running) == 2
+
+
+def test_a_generator_is_not_interrupted_while_it_is_closed() -> None:
+    """Python would ignore the exception, so a cancel or timeout would be lost, with the rest of the cleanup."""
+    found: list[bool] = []
+    source = "def run():\n try: tick(); yield\n finally: tick()\nnext(run()); tick()"
+    exec(compile(source, "<plan INSERT>", "exec"), {"tick": lambda: found.append(is_preemptible(sys._getframe(1)))})
+    assert found == [True, False, True]
 
 
 def test_a_forked_worker_keeps_spilled_writes_whose_transaction_it_drops(tmp_path: Path) -> None:
