@@ -9,7 +9,9 @@ import argparse
 import os
 import subprocess
 import sys
+import tempfile
 from typing import NamedTuple
+from xml.etree import ElementTree
 
 
 class Part(NamedTuple):
@@ -73,8 +75,8 @@ PARTS = {
 }
 
 
-def run(part: Part) -> bool:
-    """Run a part's tests, and return whether they have passed."""
+def run(part: Part) -> str:
+    """Run a part's tests, and return "FAILED", "NOT RUN" if all were skipped, or how many passed and were skipped."""
     named = {path for each in PARTS.values() if each.variable == part.variable for path in each.paths}
     inside = tuple([path + separator for path in part.paths for separator in ("/", "::")])
     others = [
@@ -83,7 +85,13 @@ def run(part: Part) -> bool:
     command = [sys.executable, "-m", "pytest", f"-n{part.workers}", "--dist=loadgroup", "-rfEs", *others, *part.paths]
     command += ["--instafail", "--timeout=900"]  # The default timeout suits the small sizes of `make test`.
     variables = {part.variable: "1", "SOAK_SHARE": part.share}
-    return not subprocess.run(command, env={**os.environ, **variables}, check=False).returncode
+    with tempfile.NamedTemporaryFile() as report:
+        command.append(f"--junitxml={report.name}")
+        if subprocess.run(command, env={**os.environ, **variables}, check=False).returncode:
+            return "FAILED"
+        cases = ElementTree.parse(report.name).findall(".//testcase")
+    passed = sum(case.find("skipped") is None for case in cases)
+    return f"{passed} passed, {len(cases) - passed} skipped" if passed else "NOT RUN"
 
 
 def main() -> int:
@@ -97,7 +105,7 @@ def main() -> int:
     results = []
     for name in names:
         before = os.times()
-        result = "passed" if run(PARTS[name]) else "FAILED"
+        result = run(PARTS[name])
         *cpu_minutes, minutes = [(after - began) / 60 for after, began in zip(os.times(), before, strict=True)]
         results.append(f"soak: {name} at {commit}, {minutes:.1f} min, {sum(cpu_minutes):.1f} min of CPU time, {result}")
         print(results[-1], flush=True)
