@@ -22,13 +22,16 @@ INSERT INTO t SELECT g, 'sec_reader', g::text, g, jsonb_build_object('k', g), AR
 INSERT INTO p TABLE t; INSERT INTO base TABLE t;
 CREATE FUNCTION is_mine(text) RETURNS bool STABLE RETURN $1 = current_user;
 CREATE VIEW v WITH (security_barrier) AS SELECT * FROM base WHERE {};
+CREATE VIEW l WITH (security_barrier) AS SELECT id, owner, k::text s, n, j, a FROM base, CAST(s AS int) k WHERE {};
+CREATE VIEW u WITH (security_barrier) AS SELECT * FROM (SELECT id, owner, s::int::text, n, j, a FROM base WHERE id > 6
+  UNION ALL SELECT * FROM base WHERE id <= 6) arms WHERE {};
 CREATE VIEW i WITH (security_invoker) AS TABLE t;
 ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON t USING ({});
 ALTER TABLE p ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON p USING ({});
 CREATE FUNCTION tell(x text) RETURNS bool STABLE COST 0.001 LANGUAGE plpgsql
   AS $$BEGIN RAISE NOTICE '%', x; RETURN true; END$$;
 CREATE DOMAIN told AS text CHECK (tell(VALUE));
-GRANT ALL ON t, p, v, i TO sec_reader"""
+GRANT ALL ON t, p, v, l, u, i TO sec_reader"""
 _VISIBLE = frozenset(map(str, range(1, 13)))
 _POLICIES = ("owner = current_user", "owner IN (SELECT current_user::text)", "is_mine(owner)")
 _HIDDEN = ("""'alpha', 0, '{"k": "alpha"}', '{0}'""", """'77', 5, '{"k": 7}', '{3}'""", "NULL, NULL, NULL, NULL")
@@ -68,10 +71,11 @@ def _condition(rng: random.Random, alias: str, depth: int = 2) -> str:
 
 def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
     admin, reader = pair.connect(), pair.connect("sec_reader")
-    admin.require(_SCHEMA.format(*rng.choices(_POLICIES, k=3)))
+    admin.require(_SCHEMA.format(*rng.choices(_POLICIES, k=5)))
     expected = {}
     for _ in range(40):
-        (r, q), join, no = rng.choices("tpvi", k=2), rng.choice(["", "LEFT"]), rng.choice(["", "NOT"])
+        r, q = rng.choice("tpvi"), rng.choice("tpvilu")  # Statements write only to `r`.
+        join, no = rng.choice(["", "LEFT"]), rng.choice(["", "NOT"])
         sql = rng.choice(_SHAPES).format(r=r, q=q, x=_condition(rng, "x"), y=_condition(rng, "y"), join=join, no=no)
         reader.require("BEGIN")
         expected[sql] = reader.oracle.run(sql)
