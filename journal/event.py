@@ -86,12 +86,13 @@ class WriteKind(enum.IntEnum):
 
 
 class LockStrength(enum.IntEnum):
-    """Row lock modes. They use the values 9 to 11, which WriteKind skips, so that one lookup table covers both."""
+    """Row lock modes. They use values that WriteKind skips, so that one lookup table covers both."""
 
     KEY_SHARE = 9
     EXCLUSIVE = 10
     """FOR UPDATE."""
     NO_KEY_UPDATE = 11
+    SHARE = 15
 
 
 class Proposal(msgspec.Struct, array_like=True, gc=False):

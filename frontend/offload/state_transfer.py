@@ -38,7 +38,7 @@ PACKET_WRITES = 500
 _WRITE_BYTES = 200
 """Python's memory overhead for a write, excluding its key and value."""
 
-_PLAIN = ("snapshot", "assigned_id", "dependencies", "catalog_changes", "results_sent")
+_PLAIN = ("snapshot", "assigned_id", "dependencies", "catalog_changes", "results_sent", "relied_on")
 """The small attributes of a transaction, which are sent unchanged."""
 
 

@@ -5,9 +5,10 @@ These functions keep the transaction's conflict checks consistent with the locks
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from frontend.errors import SqlError
 from frontend.transaction import locks as locking
 from frontend.transaction.locks import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
 from frontend.transaction.write_buffer import Write
@@ -17,17 +18,53 @@ from storage.store import NEWEST
 if TYPE_CHECKING:
     from frontend.transaction.transaction import TableLock, Transaction
 
+_KEYS_PER_STEP = 500
 
-def blocking_lock_for(transaction: Transaction, key: bytes, *, is_duplicate: bool = False) -> LockConflict | None:
-    """Check whether a unique or foreign key violation on `key` is final.
+
+def concurrent_update(detail: str | None = None) -> SqlError:
+    """Return the 40001 error of a statement that has used an outdated row and cannot be retried."""
+    return SqlError("40001", "could not serialize access due to concurrent update", detail=detail)
+
+
+def is_outdated(transaction: Transaction, key: bytes, strength: int) -> bool:
+    """Check whether a stored key has been removed since the snapshot or, if `strength` is SHARE, changed at all."""
+    store = transaction.store
+    if strength == locking.SHARE:
+        return store.changed((key,), transaction.snapshot, NEWEST)
+    return store.get(key, NEWEST) is None
+
+
+def check_relied_on(transaction: Transaction) -> Iterator[None]:
+    """Check the keys because of which the statement has skipped inserts, yielding after each batch.
+
+    Raises:
+        LockConflict: One of them is outdated. It names all of them, so that a steady stream of deletions cannot make
+            a long statement start over for ever.
+    """
+    relied_on = transaction.relied_on or {}
+    keys = list(relied_on)
+    for start in range(0, len(keys), _KEYS_PER_STEP):
+        if start:
+            yield
+        batch = keys[start : start + _KEYS_PER_STEP]
+        for key in batch if transaction.store.changed(batch, transaction.snapshot, NEWEST) else ():
+            if is_outdated(transaction, key, relied_on[key]):
+                conflict = LockConflict(key, locking.UPDATE)
+                conflict.then = list(relied_on.items())
+                raise conflict
+
+
+def blocking_lock_for(transaction: Transaction, key: bytes, sqlstate: str = "23503") -> LockConflict | None:
+    """Check whether a unique, exclusion or foreign key violation on `key` is final.
 
     Return the lock to wait for if another transaction is deleting the row, or has inserted or deleted it since the
-    snapshot; otherwise None. A foreign key check also waits for a transaction that has only locked the row, whereas
-    a uniqueness check (`is_duplicate`) does not.
+    snapshot; otherwise None. A foreign key check also waits for a transaction that has only locked the row. Except for
+    a unique key, an update since the snapshot can end the violation too.
     """
     if not transaction.takes_locks:
         return None
     assert transaction.lock_manager is not None
+    is_duplicate = sqlstate != "23503"
     was_there = transaction.store.get(key, transaction.snapshot) is not None
     if was_there:
         transaction.lock_manager.probe(key, transaction, locking.KEY_SHARE, if_written=is_duplicate)
@@ -35,7 +72,10 @@ def blocking_lock_for(transaction: Transaction, key: bytes, *, is_duplicate: boo
     if any(not is_duplicate or key in holder.writes for holder in holders):
         return LockConflict(key, locking.KEY_SHARE)
     is_there = transaction.store.get(key, NEWEST) is not None
-    return LockConflict(key, locking.LOOK) if is_there != was_there else None
+    if is_there != was_there:
+        return LockConflict(key, locking.LOOK)
+    is_updated = is_there and sqlstate != "23505" and is_outdated(transaction, key, locking.SHARE)
+    return LockConflict(key, locking.SHARE) if is_updated else None
 
 
 def confirm_locks(transaction: Transaction) -> None:
@@ -72,7 +112,7 @@ def checks_for_locks(transaction: Transaction, start: int) -> dict[bytes, int]:
         if table.held.get(key) is transaction:
             checks[key] = LockStrength.EXCLUSIVE
         elif shared := table.shares.get(key, {}).get(transaction):
-            checks[key] = LockStrength.NO_KEY_UPDATE if shared == locking.SHARE else LockStrength.KEY_SHARE
+            checks[key] = LockStrength.SHARE if shared == locking.SHARE else LockStrength.KEY_SHARE
     return checks
 
 

@@ -15,6 +15,9 @@ holder's strength is derived from its writes and row locks, so there is no secon
 therefore do not race for the lock, and a later arrival cannot get ahead of them. A waiter retries its whole statement
 on the newest committed data (`frontend.session.state.retry`).
 
+**Upgrades.** A transaction that already has a weaker lock on the key waits only for the other holders, because the
+waiters may be waiting for it. As in PostgreSQL, they queue behind it for a relation, but not for a row.
+
 **DDL.** A transaction that writes to a relation holds a shared lock on the relation's OID until it ends. DDL locks the
 OID exclusively, so it waits for those transactions, and later ones wait for the DDL.
 
@@ -54,6 +57,7 @@ STRENGTH_OF_KIND = tuple(_WRITE_LOCK_STRENGTHS.get(kind, 0) for kind in range(ma
 
 STRENGTH_OF_LOCK: dict[int, int] = {
     LockStrength.KEY_SHARE: KEY_SHARE,
+    LockStrength.SHARE: SHARE,
     LockStrength.NO_KEY_UPDATE: NO_KEY_UPDATE,
     LockStrength.EXCLUSIVE: UPDATE,
 }
@@ -123,14 +127,19 @@ class MustRetry(LockConflict):
 class Waiter:
     """One transaction's entry in the wait queue of one key. Only a wait on another node can end `is_deadlocked`."""
 
-    __slots__ = ("is_deadlocked", "is_granted", "key", "strength", "transaction", "wake")
+    __slots__ = ("is_deadlocked", "is_granted", "is_upgrade", "key", "strength", "transaction", "wake")
 
     def __init__(self, busy: LockConflict, transaction: LockOwner, wake: Callable[[], object]) -> None:
         self.key = busy.key
         self.strength = busy.strength
         self.transaction = transaction
         self.wake = wake
-        self.is_granted = self.is_deadlocked = False
+        self.is_granted = self.is_deadlocked = self.is_upgrade = False
+
+    @property
+    def holds_up_queue(self) -> bool:
+        """Check whether the later waiters, other than upgrades, must wait for this one."""
+        return not self.is_upgrade or isinstance(self.key, int)
 
 
 class LockTable:
@@ -145,7 +154,7 @@ class LockTable:
             strength are in this table. It may suspend the caller, and raises `MustRetry` if it cannot.
         held: The exclusive holder of each key.
         shares: The shared holders of each key, with their strengths.
-        queues: The waiters for each key, in order of arrival.
+        queues: The waiters for each key: first the upgrades and then the others, both in order of arrival.
         ended: Transactions that have ended, and whose many locks are still being released in steps.
         ask_node: Set only in a forked worker, whose lock table dates from the fork. Makes the node call `take` for the
             worker's transaction.
@@ -330,7 +339,9 @@ class LockTable:
         if self.take(busy.key, transaction, busy.strength):
             waiter.is_granted = True
             return waiter
-        self.queues.setdefault(busy.key, deque()).append(waiter)
+        queue = self.queues.setdefault(busy.key, deque())
+        waiter.is_upgrade = self.has(busy.key, transaction)
+        queue.insert(sum(each.is_upgrade for each in queue) if waiter.is_upgrade else len(queue), waiter)
         transaction.waiter = waiter
         self.waits_count += 1
         if transaction.locked_keys and self._is_deadlocked(transaction):
@@ -352,7 +363,8 @@ class LockTable:
         """
         ahead = self.blockers(waiter.key, waiter.transaction, waiter.strength)
         queue = self.queues[waiter.key]
-        ahead += [other.transaction for other in islice(queue, start, queue.index(waiter))]
+        if not waiter.is_upgrade:
+            ahead += [each.transaction for each in islice(queue, start, queue.index(waiter)) if each.holds_up_queue]
         return ahead
 
     def _is_deadlocked(self, start: LockOwner) -> bool:
@@ -370,7 +382,8 @@ class LockTable:
             if waiter is None:
                 continue
             done = followed.get(waiter.key, 0)
-            followed[waiter.key] = max(done, self.queues[waiter.key].index(waiter))
+            if not waiter.is_upgrade:
+                followed[waiter.key] = max(done, self.queues[waiter.key].index(waiter))
             for other in self.ahead_of(waiter, done):
                 if other is start:
                     return True
@@ -428,18 +441,22 @@ class LockTable:
             self._advance(key)
 
     def _advance(self, key: LockKey) -> None:
-        """Grant the lock on `key` to queued waiters in order, up to the first one that is still blocked."""
-        queue = self.queues[key]
-        while queue:
-            waiter = queue[0]
-            if self.blockers(key, waiter.transaction, waiter.strength):
+        """Grant the lock on `key` to each waiter for which `ahead_of` is empty, in order."""
+        queue, place = self.queues[key], 0
+        while place < len(queue):
+            waiter = queue[place]
+            if place and not waiter.is_upgrade and queue[place - 1].holds_up_queue:
                 return
-            queue.popleft()
+            if self.blockers(key, waiter.transaction, waiter.strength):
+                place += 1
+                continue
+            del queue[place]
             self._give(key, waiter.transaction, waiter.strength)
             waiter.is_granted = True
             waiter.transaction.waiter = None
             waiter.wake()
-        del self.queues[key]
+        if not queue:
+            del self.queues[key]
 
 
 def strength_of(holder: LockOwner, key: LockKey) -> int:

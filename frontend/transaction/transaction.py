@@ -21,11 +21,13 @@ from frontend.errors import SqlError
 from frontend.transaction import locks as locking
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.limits import disk_errors
+from frontend.transaction.lock_requests import concurrent_update
 from frontend.transaction.locks import STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey, LockTable, Waiter
 from frontend.transaction.meter import UNMETERED, Meter
 from frontend.transaction.read_set import ReadSet
 from frontend.transaction.visibility import Reader, StatementView
 from frontend.transaction.write_buffer import Write, WriteBuffer
+from journal.adjudication.adjudicator import LOCK_OF_STRENGTH
 from journal.event import LockStrength
 from storage.catalog.objects import FIRST_TEMPORARY_OID, is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
@@ -34,13 +36,6 @@ from storage.store import NEWEST, Scan, Store
 
 KEY_SHARE = int(LockStrength.KEY_SHARE)
 EXCLUSIVE = int(LockStrength.EXCLUSIVE)
-
-_LOCK_OF_STRENGTH: dict[int, int] = {
-    locking.KEY_SHARE: KEY_SHARE,
-    locking.SHARE: KEY_SHARE,  # The journal has no SHARE mode, so other nodes see a KEY SHARE.
-    locking.NO_KEY_UPDATE: int(LockStrength.NO_KEY_UPDATE),
-    locking.UPDATE: EXCLUSIVE,
-}
 
 _ROWS = bytes(2)
 """The index ID in row keys."""
@@ -77,6 +72,7 @@ class Transaction(Reader):
         lock_manager: The transaction's lock table, or None if there are no concurrent transactions.
         locked_keys, waiter: See `frontend.transaction.locks.LockOwner`.
         table_locks: LOCK TABLE locks by table OID, or None if the transaction has never locked a table.
+        relied_on: The keys that the running statement has passed to `rely_on`, with their strengths, or None.
         results_sent: Whether the client has received rows of the running statement, which prevents a retry.
         tables_in_use: For each running statement that calls routines, the OIDs of the tables that it reads or writes.
         stays_in_node: Whether the running statement calls routines, or writes too much for a forked worker.
@@ -86,7 +82,8 @@ class Transaction(Reader):
     __slots__ = (
         "_counts_before", "_get_stored", "assigned_id", "buffer", "catalog_changes", "dependencies",
         "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "next_row_id", "proposed", "read_only",
-        "reads", "results_sent", "row_ids", "stays_in_node", "table_locks", "tables_in_use", "takes_locks", "waiter",
+        "reads", "relied_on", "results_sent", "row_ids", "stays_in_node", "table_locks", "tables_in_use", "takes_locks",
+        "waiter",
     )  # fmt: skip
 
     is_strict = False
@@ -128,6 +125,7 @@ class Transaction(Reader):
             self.takes_locks = self.has_remote_locks = False
         self.locked_keys: list[LockKey] = []
         self.waiter: Waiter | None = None
+        self.relied_on: dict[bytes, int] | None = None
         self.results_sent = self.stays_in_node = self.proposed = False
         self.buffer = WriteBuffer(bytes_max, overflow)
         self.reads = ReadSet()
@@ -368,13 +366,26 @@ class Transaction(Reader):
             if is_new and self.store.changed((key,), self.snapshot, NEWEST):
                 lock_manager.drop(key, self)  # The previous holder committed while the request was made.
                 return False
-        if strength == locking.SHARE and (self.results_sent or not self.takes_locks):  # No retry will recheck the row.
-            if self.store.changed((key,), self.snapshot, NEWEST):
-                raise SqlError("40001", "could not serialize access due to concurrent update")
-            if not self.takes_locks:
-                strength = locking.NO_KEY_UPDATE  # Only COMMIT protects the row, and the journal has no SHARE mode.
-        self.buffer.lock(key, _LOCK_OF_STRENGTH[strength])
+        is_final = strength == locking.SHARE and (self.results_sent or not self.takes_locks)  # No retry will follow.
+        if is_final and self.store.changed((key,), self.snapshot, NEWEST):
+            raise concurrent_update()
+        self.buffer.lock(key, LOCK_OF_STRENGTH[strength])
         return True
+
+    def rely_on(self, key: bytes, strength: int) -> None:
+        """Record that ON CONFLICT skips an insert because `key` exists (KEY_SHARE), or because of its value (SHARE).
+
+        PostgreSQL does not lock the row, and applications would deadlock if Boreal did. Under READ COMMITTED, the key
+        is therefore checked at the end of the statement. At the other levels, it is checked at COMMIT.
+        """
+        if key in self.buffer.writes or key >= TEMPORARY_KEYS:
+            return
+        if not self.takes_locks or self.results_sent:
+            self.lock(key, LOCK_OF_STRENGTH[strength])
+        elif self.relied_on is None:
+            self.relied_on = {key: strength}
+        else:
+            self.relied_on[key] = max(strength, self.relied_on.get(key, 0))
 
     def depend(self, relations: tuple[tuple[int, int], ...]) -> None:
         """Record the (OID, version) of each relation that a statement was planned with.
@@ -421,6 +432,7 @@ class Transaction(Reader):
     def begin_statement(self) -> None:
         """Mark the start of a statement, so that `undo_statement` can undo its writes and locks. Hot path."""
         self.results_sent = False
+        self.relied_on = None
         self._counts_before = len(self.reads.ranges), len(self.dependencies)
         self.buffer.begin_statement()
 

@@ -1,8 +1,9 @@
 """A transaction's uncommitted writes and row locks, with the undo list for both.
 
-The write buffer maps a storage key to (post-image, WriteKind). Writing a key twice composes the kinds (`_COMPOSED`),
-because only the net difference from the snapshot matters: insert + delete is no write, and delete + insert is an
-exclusive update.
+The write buffer maps a storage key to (post-image, WriteKind). Two writes of one key are composed by one rule:
+
+    The result leads from the state before the first write to the state after the second, and keeps the stronger of
+    their conflict checks. If the key exists in neither state, nothing is written, and the check remains as a row lock.
 
 Savepoints use an undo list: every write records what it replaced, and `rollback_to` applies the list in reverse. A READ
 COMMITTED statement that has to be retried (`frontend.transaction.locks`) is undone the same way. The first writing
@@ -14,18 +15,19 @@ Hot path: `put` and `begin_statement`. Guarded by tests/budget.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, MutableMapping
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 from weakref import ref
 
 from sortedcontainers import SortedSet
 
 from frontend.errors import SqlError
 from frontend.transaction.limits import disk_errors, transaction_too_large
-from frontend.transaction.locks import STRENGTH_OF_LOCK
+from frontend.transaction.locks import STRENGTH_OF_KIND, STRENGTH_OF_LOCK
 from frontend.transaction.meter import Meter, metered_bytes
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
-from journal.event import WriteKind
+from journal.event import LockStrength, WriteKind
 from journal.proposals.large_transaction import PackedWrites
+from storage.encoding.keys import TEMPORARY_KEYS
 from storage.encoding.messages import StoredNotification
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.store import NEWEST
@@ -43,17 +45,39 @@ MOVED = int(WriteKind.MOVED)
 
 NOTHING = -1
 
-# Maps (kind already in the buffer, new kind) to the resulting kind. Unlisted pairs result in the new kind.
-_COMPOSED: dict[tuple[int, int], int] = {
-    (INSERT, UPDATE): INSERT,
-    (INSERT, KEY_UPDATE): INSERT,
-    (INSERT, DELETE): NOTHING,
-    (DELETE, INSERT): KEY_UPDATE,
-    (KEY_UPDATE, UPDATE): KEY_UPDATE,
-    (UNIQUE_PUT, UNIQUE_DELETE): NOTHING,
-    (UNIQUE_DELETE, UNIQUE_PUT): KEY_UPDATE,  # exclusive, and supersedes a version
-    (ENTRY_DELETE, ENTRY_PUT): UNCHECKED,
+
+class _Effect(NamedTuple):
+    """Whether a key exists before and after a write."""
+
+    existed: bool
+    exists: bool
+
+
+_ADDS, _REPLACES, _REMOVES = _Effect(False, True), _Effect(True, True), _Effect(True, False)
+
+_EFFECTS = (
+    {INSERT: _ADDS, UPDATE: _REPLACES, KEY_UPDATE: _REPLACES, DELETE: _REMOVES},
+    {UNIQUE_PUT: _ADDS, KEY_UPDATE: _REPLACES, UNIQUE_DELETE: _REMOVES},
+    {ENTRY_PUT: _ADDS, UNCHECKED: _REPLACES, ENTRY_DELETE: _REMOVES},
+)
+"""The kinds of writes to rows, to unique index entries, and to other entries, which the check of their row covers."""
+
+
+def _compose(effects: dict[int, _Effect], first: int, second: int) -> int:
+    """Return the kind that two successive writes of a key amount to, or NOTHING."""
+    effect = _Effect(effects[first].existed, effects[second].exists)
+    strength = max(STRENGTH_OF_KIND[first], STRENGTH_OF_KIND[second])
+    return next((kind for kind in effects if effects[kind] == effect and STRENGTH_OF_KIND[kind] == strength), NOTHING)
+
+
+_COMPOSED = {
+    (first, second): _compose(effects, first, second)
+    for effects in _EFFECTS
+    for first in effects
+    for second in effects
+    if effects[first].exists == effects[second].existed
 }
+"""Maps (kind in the buffer, new kind) to the resulting kind. In other pairs, as after MOVED, the new kind remains."""
 
 _NEW = 2
 """The undo entry type for a range of new spilled writes, by sequence number. Type 0 is a write, and 1 is a lock."""
@@ -143,8 +167,14 @@ class WriteBuffer:
         if kind != NOTHING:
             self.writes[key] = (value, kind)
             return
+        self._keep_check(key, before[1])
         del self.writes[key]
         self._note_removed(key)
+
+    def _keep_check(self, key: bytes, kind: int) -> None:
+        """Turn the conflict check of a write that is about to leave the buffer into a row lock."""
+        if STRENGTH_OF_KIND[kind] and key < TEMPORARY_KEYS:
+            self.lock(key, int(LockStrength.EXCLUSIVE))
 
     def put_new(self, entries: dict[bytes, Write], size: int) -> None:
         """Add writes, of `size` bytes in total, to keys that are not in the buffer."""
@@ -270,6 +300,7 @@ class WriteBuffer:
         was_there = key in memory
         with disk_errors():
             if composed == NOTHING:
+                self._keep_check(key, kind)
                 del writes[key]
             else:
                 writes[key] = (value, composed)

@@ -2,10 +2,9 @@
 
     judge(proposal, timestamp) ──▶ Verdict        on every replica, in log order, using only the log
 
-For each key, the adjudicator stores the commit timestamps of the last *exclusive* change (insert, delete, key update,
-FOR UPDATE), the last non-key *update* and the last *share* lock (FOR KEY SHARE). A proposal with snapshot s conflicts
-if one of its keys was accessed after s with an incompatible strength (architecture §3). With the strengths share = 1,
-non-key update = 2 and exclusive = 3, two accesses conflict exactly when their strengths add up to 4 or more.
+For each key, the adjudicator stores the commit timestamp of the last access with each of four strengths: FOR KEY SHARE
+(1), FOR SHARE (2), a non-key *update* (3), and an *exclusive* change (4: insert, delete, key update, FOR UPDATE). A
+proposal with snapshot s conflicts if one of its keys was accessed after s, and the two strengths add up to 5 or more.
 
 **Conflict window.** Events older than the window (5 minutes of log time) are pruned. A proposal is rejected if an event
 after its snapshot has left the window, so pruned events never affect a verdict. (A snapshot does not expire with time
@@ -45,7 +44,9 @@ from typing import NamedTuple, Protocol
 
 from journal.adjudication.conflict_keys import (
     CONFLICT_SUM,
+    CONFLICTING,
     EXCLUSIVE,
+    KEY_SHARE,
     NONE,
     SHARE,
     STRENGTH,
@@ -59,14 +60,18 @@ from journal.event import RELATION_BYTES, Event, Lock, LockStrength, Outcome, Pr
 from journal.settings import BULK_KEYS_MAX_DEFAULT, WINDOW_US_DEFAULT
 
 LOCK_OF_STRENGTH = {
-    SHARE: int(LockStrength.KEY_SHARE),
+    KEY_SHARE: int(LockStrength.KEY_SHARE),
+    SHARE: int(LockStrength.SHARE),
     UPDATE: int(LockStrength.NO_KEY_UPDATE),
     EXCLUSIVE: int(LockStrength.EXCLUSIVE),
 }
 _RECALL_US_MIN = 1_000_000
-_PROPOSAL_KINDS = frozenset(range(WriteKind.PIECE))
+_LOCK_KINDS = frozenset(map(int, LockStrength))
+_WRITE_KINDS = frozenset(range(WriteKind.PIECE))
 _PART_KINDS = frozenset(range(len(STRENGTH)))
-_KINDS_OUTSIDE_RANGES = frozenset(map(int, (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, WriteKind.PIECE)))
+_KINDS_OUTSIDE_RANGES = frozenset(
+    map(int, (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, LockStrength.SHARE, WriteKind.PIECE))
+)
 _COMMITTED = Outcome.COMMITTED
 _UNKNOWN_KIND = Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
 
@@ -232,10 +237,10 @@ class Adjudicator:
                 self._remember_large(proposal, position, commit_ts, staged, bulk)
             else:
                 for _, _, kind in writes:
-                    if kind not in _PROPOSAL_KINDS:
+                    if kind not in _WRITE_KINDS:
                         return _UNKNOWN_KIND
                 for _, kind in locks:
-                    if kind not in _PROPOSAL_KINDS:
+                    if kind not in _LOCK_KINDS:
                         return _UNKNOWN_KIND
                 recent.add(position, commit_ts, proposal.txid, writes, locks)
         except (IndexError, TypeError):
@@ -470,14 +475,15 @@ class Adjudicator:
         last = self._recent.young
         if snapshot < self._recent.sealed_ts:  # Hot path: tested here to save the call.
             last = self._last_accesses([key for key, _, _ in writes] + [key for key, _ in locks], snapshot)
-        share, update, exclusive, stamps = last
+        key_share, share, update, exclusive, stamps = last
         strengths = STRENGTH
         for key, _, kind in writes:
             strength = strengths[kind]
             if strength and (
                 stamps[update.get(key, 0)] > snapshot
                 or stamps[exclusive.get(key, 0)] > snapshot
-                or (strength == EXCLUSIVE and share and stamps[share.get(key, 0)] > snapshot)
+                or (share and stamps[share.get(key, 0)] > snapshot)
+                or (key_share and strength == EXCLUSIVE and stamps[key_share.get(key, 0)] > snapshot)
                 or (rare and self._newest_rare(last, key, strength, snapshot))
             ):
                 return self._conflict_verdict(last, key, strength, snapshot)
@@ -485,8 +491,7 @@ class Adjudicator:
             strength = strengths[kind]
             if (
                 stamps[exclusive.get(key, 0)] > snapshot
-                or (strength != SHARE and stamps[update.get(key, 0)] > snapshot)
-                or (strength == EXCLUSIVE and share and stamps[share.get(key, 0)] > snapshot)
+                or (strength != KEY_SHARE and _newest_excluding(last, key, strength) > snapshot)
                 or (rare and self._newest_rare(last, key, strength, snapshot))
             ):
                 return self._conflict_verdict(last, key, strength, snapshot)
@@ -495,18 +500,14 @@ class Adjudicator:
     def _has_staged_conflict(self, staged: StagedFragments, keys: TouchedKeys, snapshot: int) -> bool:
         """Check whether a large transaction has a conflict, without the slower search for the key and winner."""
         relations = [(prefix[:RELATION_BYTES], STRENGTH[kind]) for prefix, kind in staged.relations.items()]
-        last = self._last_accesses(chain(dict(relations), keys.share, keys.update, keys.exclusive), snapshot)
-        share, update, exclusive, stamps = last
+        last = self._last_accesses(chain(dict(relations), *keys.by_strength.values()), snapshot)
+        *tables, stamps = last
         return (
             any(_newest_excluding(last, prefix, strength) > snapshot for prefix, strength in relations)
             or any(
                 max([stamps[table[key]] for key in table.keys() & chosen], default=0) > snapshot
-                for chosen, tables in (
-                    (keys.exclusive, (share, update, exclusive)),
-                    (keys.update, (update, exclusive)),
-                    (keys.share, (exclusive,)),
-                )
-                for table in tables
+                for strength, chosen in keys.by_strength.items()
+                for table in [tables[theirs - 1] for theirs in CONFLICTING[strength]]
             )
             or any(large.commit_ts > snapshot and large.keys.excludes(keys) for large in self._large)
         )
@@ -572,15 +573,15 @@ class Adjudicator:
     def _conflict_by_read(
         self, reads: Sequence[bytes], ranges: Sequence[tuple[bytes, bytes]], snapshot: int
     ) -> Verdict | None:
-        _, update, exclusive, stamps = last = self._last_accesses(reads, snapshot)
+        _, _, update, exclusive, stamps = last = self._last_accesses(reads, snapshot)
         rare = snapshot < self._rare_ts
         for key in reads:
             if (
                 stamps[update.get(key, 0)] > snapshot
                 or stamps[exclusive.get(key, 0)] > snapshot
-                or (rare and self._newest_rare(last, key, UPDATE, snapshot))
+                or (rare and self._newest_rare(last, key, SHARE, snapshot))
             ):
-                return self._conflict_verdict(last, key, UPDATE, snapshot)
+                return self._conflict_verdict(last, key, SHARE, snapshot)
         return self._find_range_conflict(ranges, self._recent.newest_first(snapshot))
 
     def _find_range_conflict(self, ranges: Sequence[tuple[bytes, bytes]], events: Iterable[Touched]) -> Verdict | None:
@@ -685,11 +686,8 @@ class Adjudicator:
 
 def _newest_excluding(last: LastAccesses, key: bytes, strength: int) -> int:
     """Return the timestamp of the last access to `key` that conflicts with `strength`, or 0."""
-    share, update, exclusive, stamps = last
-    newest = stamps[exclusive.get(key, 0)]
-    if strength != SHARE:
-        newest = max(newest, stamps[update.get(key, 0)])
-    return max(newest, stamps[share.get(key, 0)]) if strength == EXCLUSIVE else newest
+    *tables, stamps = last
+    return max([stamps[tables[theirs - 1].get(key, 0)] for theirs in CONFLICTING[strength]], default=0)
 
 
 def _touched(
@@ -709,6 +707,7 @@ def _touched(
     for key, kind in locks:
         keys.append(key)
         kinds.append(kind)
-    if not (_PART_KINDS if has_pieces else _PROPOSAL_KINDS).issuperset(kinds):
+    write_kinds = _PART_KINDS if has_pieces else _WRITE_KINDS
+    if not (write_kinds.issuperset(kinds[: len(writes)]) and _LOCK_KINDS.issuperset(kinds[len(writes) :])):
         raise IndexError(f"unknown kind of write or lock: {min(kinds)} … {max(kinds)}")
     return Touched(commit_ts, txid, tuple(keys), tuple(kinds), True, is_noted)

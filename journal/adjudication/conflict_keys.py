@@ -9,7 +9,8 @@ import msgspec
 
 from journal.event import LockStrength, Write, WriteKind
 
-NONE, SHARE, UPDATE, EXCLUSIVE = 0, 1, 2, 3
+NONE, KEY_SHARE, SHARE, UPDATE, EXCLUSIVE = range(5)
+"""No check, followed by PostgreSQL's four row lock modes. UPDATE is FOR NO KEY UPDATE."""
 
 _STRENGTHS: dict[int, int] = {
     WriteKind.INSERT: EXCLUSIVE,
@@ -21,7 +22,8 @@ _STRENGTHS: dict[int, int] = {
     WriteKind.UNIQUE_PUT: EXCLUSIVE,
     WriteKind.UNIQUE_DELETE: EXCLUSIVE,
     WriteKind.UNCHECKED: NONE,
-    LockStrength.KEY_SHARE: SHARE,
+    LockStrength.KEY_SHARE: KEY_SHARE,
+    LockStrength.SHARE: SHARE,
     LockStrength.EXCLUSIVE: EXCLUSIVE,
     LockStrength.NO_KEY_UPDATE: UPDATE,
     WriteKind.MOVED: NONE,
@@ -30,12 +32,15 @@ _STRENGTHS: dict[int, int] = {
 }
 
 STRENGTH = tuple(_STRENGTHS[kind] for kind in range(len(_STRENGTHS)))
-"""Strength, indexed by WriteKind or LockStrength value. Together, the two enums use 0 … 14 without gaps."""
+"""Strength, indexed by WriteKind or LockStrength value. Together, the two enums use 0 … 15 without gaps."""
 
-CONFLICT_SUM = 4
+CONFLICT_SUM = 5
 """Two accesses to a key conflict if their strengths add up to at least this value."""
 
-_IS_OF_STRENGTH = tuple([strength == each for each in STRENGTH] for strength in (NONE, SHARE, UPDATE, EXCLUSIVE))
+CONFLICTING = tuple(range(CONFLICT_SUM - strength, CONFLICT_SUM) for strength in range(CONFLICT_SUM))
+"""By strength: the strengths that conflict with it."""
+
+_IS_OF_STRENGTH = tuple([strength == each for each in STRENGTH] for strength in range(CONFLICT_SUM))
 
 
 class KeyAccesses(msgspec.Struct, gc=False, frozen=True):
@@ -56,8 +61,8 @@ class KeyAccesses(msgspec.Struct, gc=False, frozen=True):
 def strengths_of(kinds: Collection[int]) -> set[int]:
     """Return the distinct conflict strengths of these WriteKind or LockStrength values.
 
-    The strengths are 0 (never conflicts), 1 (share), 2 (non-key update) and 3 (exclusive). Raises IndexError for an
-    unknown kind.
+    Raises:
+        IndexError: A kind is unknown.
     """
     different = set(kinds)
     if different and not 0 <= min(different) <= max(different) < len(STRENGTH):
@@ -83,35 +88,30 @@ class TouchedKeys:
     """The keys that a large transaction writes or locks, stored as sets for fast lookup.
 
     Attributes:
-        share, update, exclusive: The keys accessed with each strength.
+        by_strength: The keys accessed with each strength, strongest first.
     """
 
-    __slots__ = ("exclusive", "share", "update")
+    __slots__ = ("by_strength",)
 
     def __init__(self) -> None:
-        self.share: set[bytes] = set()
-        self.update: set[bytes] = set()
-        self.exclusive: set[bytes] = set()
+        self.by_strength: dict[int, set[bytes]] = {strength: set() for strength in range(EXCLUSIVE, NONE, -1)}
 
     def add(self, keys: Sequence[bytes], kinds: Sequence[int]) -> None:
         """Add keys with their kinds. Raises IndexError for an unknown kind, in which case nothing is added."""
         for strength, chosen in by_strength(keys, kinds):
-            (self.share if strength == SHARE else self.update if strength == UPDATE else self.exclusive).update(chosen)
+            self.by_strength[strength].update(chosen)
 
     def strength(self, key: bytes) -> int:
-        """Return the strongest access to `key`: EXCLUSIVE, UPDATE, SHARE, or NONE if it is not accessed."""
-        if key in self.exclusive:
-            return EXCLUSIVE
-        return UPDATE if key in self.update else SHARE if key in self.share else NONE
+        """Return the strength of the strongest access to `key`, or NONE if it is not accessed."""
+        for strength, keys in self.by_strength.items():
+            if key in keys:
+                return strength
+        return NONE
 
     def excludes(self, other: TouchedKeys) -> bool:
         """Check whether the two sets have a common key with conflicting strengths."""
-        mine, theirs = self, other
-        return not (
-            mine.exclusive.isdisjoint(theirs.exclusive)
-            and mine.exclusive.isdisjoint(theirs.update)
-            and mine.exclusive.isdisjoint(theirs.share)
-            and mine.update.isdisjoint(theirs.exclusive)
-            and mine.update.isdisjoint(theirs.update)
-            and mine.share.isdisjoint(theirs.exclusive)
+        return not all(
+            keys.isdisjoint(other.by_strength[theirs])
+            for strength, keys in self.by_strength.items()
+            for theirs in CONFLICTING[strength]
         )

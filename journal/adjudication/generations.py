@@ -35,8 +35,10 @@ NEVER = 1 << 64
 _NUMBERS = tuple(range(GENERATION_RECORDS + 1))
 """Record numbers, which all generations share. A timestamp as a dictionary value would cost 32 bytes per event."""
 
-LastAccesses = tuple[dict[bytes, int], dict[bytes, int], dict[bytes, int], Sequence[int]]
-"""Each key's last share lock, last non-key update and last exclusive change, followed by a list of commit timestamps.
+_Table = dict[bytes, int]
+
+LastAccesses = tuple[_Table, _Table, _Table, _Table, Sequence[int]]
+"""Each key's last access with the strengths 1 to 4, followed by a list of commit timestamps.
 
 The dictionaries hold indexes into that list. It starts with 0, so `stamps[table.get(key, 0)]` is 0 for an absent key.
 """
@@ -59,7 +61,7 @@ class _Generation:
     """Consecutive records, numbered from 1 and stored by column. The columns are lists until the generation is sealed.
 
     Attributes:
-        tables: The first three items of `LastAccesses`, with record numbers as values.
+        tables: The first four items of `LastAccesses`, with record numbers as values.
         stamps, txids: The commit timestamp and transaction id of each record.
         keys, kinds: The keys of all small records. Those of record n lie between `ends[n - 1]` and `ends[n]`.
         large: By record number, the records that are too large to be copied into `keys`.
@@ -68,7 +70,7 @@ class _Generation:
     """
 
     def __init__(self) -> None:
-        self.tables: tuple[dict[bytes, int], dict[bytes, int], dict[bytes, int]] = ({}, {}, {})
+        self.tables: tuple[_Table, _Table, _Table, _Table] = ({}, {}, {}, {})
         self.stamps: Any = [0]
         self.txids: Any = [0]
         self.keys: Any = []
@@ -222,7 +224,7 @@ class Generations:
 
     def last_accesses(self, keys: set[bytes], after_ts: int) -> LastAccesses:
         """Return the last accesses to `keys`. Those at or before `after_ts` may be missing."""
-        merged: tuple[dict[bytes, int], dict[bytes, int], dict[bytes, int]] = ({}, {}, {})
+        merged: tuple[_Table, _Table, _Table, _Table] = ({}, {}, {}, {})
         stamps = [0]
         for generation in self._after(after_ts):
             for place, table in enumerate(generation.tables):

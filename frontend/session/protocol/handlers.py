@@ -301,7 +301,7 @@ class Session(Client):
         self.meter.stop()
         if (worker := offloaded_to(end)) is not None:
             self.state_changed_us = postgres_now()
-        elif not isinstance(end, (LockConflict, MustWait, WouldBlock)):
+        elif not (isinstance(end, (LockConflict, MustWait, WouldBlock)) or self._may_be_outdated(end)):
             raise end
         elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
             self.block.statement.undo()
@@ -321,6 +321,12 @@ class Session(Client):
         has_only_read = isinstance(end, MustRetry) and self.block.transaction is None
         run = self._as_task(statement, None if has_only_read or isinstance(end, (MustWait, WouldBlock)) else end)
         self.tasks.start(self._run_and_reply(run, commits, missed))
+
+    def _may_be_outdated(self, error: BaseException) -> bool:
+        """Check whether an inline statement has violated a constraint at a snapshot that does not advance."""
+        transaction = self.block.transaction
+        is_violation = isinstance(error, SqlError) and error.violating_key is not None
+        return is_violation and transaction is not None and not transaction.is_read_committed
 
     def _may_retry_inline(self) -> bool:
         """Check whether an attempt can be repeated as it is, once the transaction has the one lock that it lacked."""

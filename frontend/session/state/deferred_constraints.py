@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import Interrupted, SqlError
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.session.state.retry import reject_outdated_violation
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.locks import LockConflict, MustRetry
@@ -83,8 +84,10 @@ class DeferredConstraints:
             try:
                 yield from checks
             except (SqlError, Interrupted) as error:
-                if (error if isinstance(error, SqlError) else error.error).sqlstate.startswith("23"):
+                violation = error if isinstance(error, SqlError) else error.error
+                if violation.sqlstate.startswith("23"):
                     confirm_locks(transaction)
+                    reject_outdated_violation(block, violation)
                 raise
             if may_be_stale:
                 confirm_locks(transaction)

@@ -14,17 +14,29 @@ from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
 from frontend.transaction.lock_requests import (
     blocking_lock_for,
+    check_relied_on,
+    concurrent_update,
     confirm_locks,
     has_locked_outdated_row,
+    is_outdated,
     release_unneeded,
 )
-from frontend.transaction.locks import LOCKS_MAX, SHARE, UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
+from frontend.transaction.locks import (
+    KEY_SHARE,
+    LOCKS_MAX,
+    SHARE,
+    UPDATE,
+    LockConflict,
+    LockKey,
+    MustRetry,
+    WritesTooMuch,
+)
 from storage.catalog.objects import is_temporary
-from storage.store import NEWEST
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
     from frontend.offload.tasks import TaskRunner
+    from frontend.session.state.block_interfaces import Block
     from frontend.session.state.lock_wait import LockWait
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.transaction.locks import LockTable
@@ -70,6 +82,8 @@ class StatementRetry:
         """
         conflict = error if isinstance(error, LockConflict) else None
         transaction = self._block.transaction
+        if isinstance(error, SqlError):
+            reject_outdated_violation(self._block, error)
         if isinstance(error, SqlError) and transaction is not None and not transaction.results_sent:
             if transaction.snapshot == self._block.newest_snapshot:  # None of the rows that it has locked is outdated.
                 lock_count = len(transaction.locked_keys)
@@ -115,9 +129,15 @@ class StatementRetry:
         transaction = block.transaction
         if transaction is None or (row_locks := transaction.lock_manager) is None:
             return False
-        if not (row_locks.is_remote or (transaction.takes_locks and transaction.buffer.has_written)):
+        if not (
+            row_locks.is_remote or (transaction.takes_locks and transaction.buffer.has_written) or transaction.relied_on
+        ):
             return False
         try:
+            if transaction.relied_on:
+                row_locks.confirm(transaction)
+                for _ in check_relied_on(transaction) if transaction.snapshot != block.newest_snapshot else ():
+                    yield TICK
             if not self._has_conflict(transaction, row_locks) or perf_counter() > deadline:
                 return False
         except LockConflict as conflict:
@@ -143,8 +163,6 @@ class StatementRetry:
                 return True
         if not has_written or transaction.snapshot == block.newest_snapshot:
             return False
-        if transaction.buffer.locks and _shares_outdated_row(transaction, row_locks):
-            return True
         return block.predict_conflict() is not None
 
     def _has_changed_relations(self, transaction: Transaction) -> bool:
@@ -162,14 +180,9 @@ class StatementRetry:
         transaction = block.transaction
         assert transaction is not None
         if transaction.results_sent:
-            raise SqlError(
-                "40001",
-                "could not serialize access due to concurrent update",
-                detail=(
-                    "Another transaction has locked a row that this statement needs, and part of its result has been "
-                    "sent "
-                    "already."
-                ),
+            raise concurrent_update(
+                "Another transaction has locked a row that this statement needs, and part of its result has been sent "
+                "already."
             )
         block.statement.undo()
         if isinstance(conflict, WritesTooMuch):
@@ -238,6 +251,20 @@ class StatementRetry:
                 row_locks.cancel_wait(waiter)
 
 
+def reject_outdated_violation(block: Block, error: SqlError) -> None:
+    """Raise 40001 if `error` is a constraint violation by a row that is outdated, and the snapshot cannot advance.
+
+    PostgreSQL checks constraints against the latest rows at every isolation level. Call this in a task.
+    """
+    transaction, key = block.transaction, error.violating_key
+    if transaction is None or key is None or transaction.is_read_committed or key in transaction.writes:
+        return
+    if transaction.store.get(key, transaction.snapshot) is not None:
+        block.session.context.catch_up()
+        if is_outdated(transaction, key, KEY_SHARE if error.sqlstate == "23505" else SHARE):
+            raise concurrent_update()
+
+
 def conflict_behind(error: SqlError, transaction: Transaction, lock_count: int, snapshot: int) -> LockConflict | None:
     """Return the lock that the statement must wait for before `error` can be final, or None.
 
@@ -247,8 +274,8 @@ def conflict_behind(error: SqlError, transaction: Transaction, lock_count: int, 
     Args:
         lock_count, snapshot: The transaction's number of locks and its snapshot when the failed work began.
     """
-    key, is_duplicate = error.violating_key, error.sqlstate in ("23505", "23P01")
-    conflict = None if key is None else blocking_lock_for(transaction, key, is_duplicate=is_duplicate)
+    key = error.violating_key
+    conflict = None if key is None else blocking_lock_for(transaction, key, error.sqlstate)
     if not transaction.takes_locks or (error.sqlstate.startswith(_FINAL_ERRORS) and not error.is_from_raise):
         return conflict
     try:
@@ -256,12 +283,6 @@ def conflict_behind(error: SqlError, transaction: Transaction, lock_count: int, 
     except LockConflict as refused:
         return refused
     if key is not None and transaction.has_remote_locks:
-        conflict = blocking_lock_for(transaction, key, is_duplicate=is_duplicate)  # with newer commits
+        conflict = blocking_lock_for(transaction, key, error.sqlstate)  # with newer commits
     start = max(lock_count, len(transaction.locked_keys) - LOCKS_MAX)  # Other sessions cannot run during the check.
     return conflict or (MustRetry() if has_locked_outdated_row(transaction, start, snapshot) else None)
-
-
-def _shares_outdated_row(transaction: Transaction, row_locks: LockTable) -> bool:
-    """Check whether a row under FOR SHARE has changed. The adjudicator sees a KEY SHARE, which allows most updates."""
-    shared = [key for key in transaction.buffer.locks if row_locks.shares.get(key, {}).get(transaction) == SHARE]
-    return bool(shared) and transaction.store.changed(shared, transaction.snapshot, NEWEST)

@@ -448,7 +448,7 @@ def _insert_on_conflict(
     writer, conflict = row_writer(node.target), node.on_conflict
     assert conflict is not None
     inserting, updating = triggers
-    find = module.bind(writer.conflict_finder(conflict.arbiters), "find")
+    find = module.bind(writer.conflict_finder(conflict.arbiters, conflict.assignments is None), "find")
     function.line(f"{module.bind(writer.prepare, 'prepare')}({row}, context)")
     function.line(f"key = {find}(transaction, {row}, context)")
     written = function.local("None", "written")

@@ -227,7 +227,7 @@ class PartitionWriter(RowWriter):
             detail="The result tuple would appear in a different partition than the original tuple.",
         )
 
-    def conflict_finder(self, arbiters: tuple[int, ...]) -> Callable[..., bytes | None]:
+    def conflict_finder(self, arbiters: tuple[int, ...], skips: bool) -> Callable[..., bytes | None]:
         finders: dict[Leaf, Callable[..., bytes | None]] = {}
 
         def find(transaction: Transaction, row: Row, context: Context) -> bytes | None:
@@ -236,7 +236,7 @@ class PartitionWriter(RowWriter):
                 own = [
                     bound.index.oid for bound in leaf.target.indexes if _descends(context, bound.index.oid, arbiters)
                 ]
-                finders[leaf] = leaf.writer.conflict_finder(tuple(own))
+                finders[leaf] = leaf.writer.conflict_finder(tuple(own), skips)
             return finders[leaf](transaction, leaf.own(row), context)
 
         return find

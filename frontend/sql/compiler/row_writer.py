@@ -258,15 +258,16 @@ class RowWriter:
         """Raise the error, if any, that an update meets before it finds that a routine has changed the row."""
         self.prepare(new, context)
 
-    def conflict_finder(self, arbiters: tuple[int, ...]) -> Callable[..., bytes | None]:
+    def conflict_finder(self, arbiters: tuple[int, ...], skips: bool) -> Callable[..., bytes | None]:
         """Return a function that finds the existing row that a new row conflicts with, for ON CONFLICT.
 
         The function takes (transaction, row, context) and returns the conflicting row's key, or None.
 
         Args:
             arbiters: OIDs of the unique indexes to check; empty for all of them.
+            skips: The action is DO NOTHING, so no write or lock of the existing row follows.
         """
-        return self._variant(_WriterSource.write_conflict, arbiters)
+        return self._variant(_WriterSource.write_conflict, arbiters, skips)
 
     def entry_maker(self, index_oid: int) -> Callable[..., tuple[bytes, bytes, bool] | None]:
         """Return a function that computes a row's entry in one index, for the backfill of CREATE INDEX.
@@ -632,10 +633,14 @@ class _WriterSource:
                 function.preamble.append(f"{unique} = False")
         return entry, str(UNIQUE_PUT) if unique == "True" else _put_kind(unique)
 
-    def write_conflict(self, arbiters: tuple[int, ...]) -> None:
+    def write_conflict(self, arbiters: tuple[int, ...], skips: bool) -> None:
         """Generate `conflict`, which returns the key of the row that a new row conflicts with, or None."""
         function = self._function("conflict", ["transaction", "row", "context=None"])
         rows_at = self.module.bind(prefix(self.storage, 0), "rows_at")
+
+        def result(row_key: str, cause: str, strength: int = locks.KEY_SHARE) -> str:
+            return f"transaction.rely_on({cause}, {strength}); " * skips + f"return {row_key}"
+
         for bound in self.target.indexes:
             index = bound.index
             if not (index.unique or index.operators) or (arbiters and index.oid not in arbiters):
@@ -648,16 +653,17 @@ class _WriterSource:
                 break
             if index.operators:
                 exclusion = self.module.bind(self.writer.exclusions[index.oid], "exclusion")
-                function.line(f"if (key := {exclusion}.find(transaction, row, context)) is not None: return key")
+                function.line(f"key = {exclusion}.find(transaction, row, context)")
+                function.line(f"if key is not None: {result('key', 'key', locks.SHARE)}")
                 continue
             if index.holds_rows:
                 function.line(f"key = {self._row_key('row')}")
-                function.line("if transaction.find(key) is not None: return key")
+                function.line(f"if transaction.find(key) is not None: {result('key', 'key')}")
                 continue
             with self._row_entry(function, bound, "b''") as (entry, unique, _):
                 look_up = f"found = transaction.find({entry})"
                 function.line(look_up if unique == "True" else f"{look_up} if {unique} else None")
-                function.line(f"if found is not None: return {rows_at} + found")
+                function.line(f"if found is not None: {result(f'{rows_at} + found', entry)}")
         function.finish("None")
 
     def write_unique_keys(self, changed: frozenset[int] | None) -> None:

@@ -54,6 +54,7 @@ TOUCHES: dict[str, tuple[str, int]] = {
     "update": ("write", WriteKind.UPDATE),
     "no key update": ("lock", LockStrength.NO_KEY_UPDATE),
     "key share": ("lock", LockStrength.KEY_SHARE),
+    "for share": ("lock", LockStrength.SHARE),
     "entry put": ("write", WriteKind.ENTRY_PUT),
     "entry delete": ("write", WriteKind.ENTRY_DELETE),
     "unchecked": ("write", WriteKind.UNCHECKED),
@@ -62,6 +63,7 @@ CLASS = {
     **dict.fromkeys(("insert", "delete", "key update", "unique put", "unique delete", "for update"), "exclusive"),
     **dict.fromkeys(("update", "no key update"), "update"),
     "key share": "share",
+    "for share": "for share",
     **dict.fromkeys(("entry put", "entry delete", "unchecked"), "none"),
 }
 CONFLICTS = {
@@ -71,6 +73,10 @@ CONFLICTS = {
     ("update", "exclusive"),
     ("update", "update"),
     ("share", "exclusive"),
+    ("for share", "exclusive"),
+    ("for share", "update"),
+    ("exclusive", "for share"),
+    ("update", "for share"),
 }
 
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from journal.adjudication import generations
 from journal.adjudication.adjudicator import Adjudicator
-from journal.adjudication.conflict_keys import STRENGTH, UPDATE
+from journal.adjudication.conflict_keys import SHARE, STRENGTH
 from journal.event import Event, LockStrength, Outcome, Proposal, Verdict, WriteKind
 from tests.journal.adjudication.test_adjudicator import OTHER, REL, TOUCHES, staged_of, touch
 
@@ -39,7 +39,7 @@ def accesses_of(proposal: Proposal, *, is_bulk: bool) -> Accesses:
     accesses = [(key, kind) for key, _, kind in proposal.writes] + proposal.locks
     if not is_bulk:
         return accesses
-    locks = {1: LockStrength.KEY_SHARE, 2: LockStrength.NO_KEY_UPDATE, 3: LockStrength.EXCLUSIVE}
+    locks = {1: LockStrength.KEY_SHARE, 2: LockStrength.SHARE, 3: LockStrength.NO_KEY_UPDATE, 4: LockStrength.EXCLUSIVE}
     ascending = sorted([(key[:4], STRENGTH[kind]) for key, kind in accesses if STRENGTH[kind]])
     return [(relation, int(locks[strength])) for relation, strength in dict(ascending).items()]
 
@@ -75,16 +75,16 @@ class Model:
                     yield Verdict(Outcome.SCHEMA_CONFLICT, winner=other.txid, relation=oid)
         theirs = [(key, kind, each.proposal.txid) for each in later for key, kind in each.accesses]
         for key, kind, winner in theirs if is_bulk else ():
-            if STRENGTH[dict(own).get(key[:4], WriteKind.UNCHECKED)] + STRENGTH[kind] >= 4:
+            if STRENGTH[dict(own).get(key[:4], WriteKind.UNCHECKED)] + STRENGTH[kind] >= 5:
                 yield Verdict(Outcome.CONFLICT, key=key, winner=winner)
         checked = [] if is_bulk else [(key, STRENGTH[kind]) for key, kind in own]
-        for asked, strength in checked + [(key, UPDATE) for key in mine.reads]:
+        for asked, strength in checked + [(key, SHARE) for key in mine.reads]:
             for key, kind, winner in theirs:
-                if key in (asked, asked[:4]) and strength + STRENGTH[kind] >= 4:
+                if key in (asked, asked[:4]) and strength + STRENGTH[kind] >= 5:
                     yield Verdict(Outcome.CONFLICT, key=asked, winner=winner)
         for key, kind, winner in theirs:
             is_inside = any(low[: len(key)] <= key < high for low, high in mine.ranges)
-            if is_inside and kind not in (WriteKind.UNCHECKED, LockStrength.KEY_SHARE):
+            if is_inside and kind not in (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, LockStrength.SHARE):
                 yield Verdict(Outcome.CONFLICT, key=key, winner=winner)
 
 
