@@ -54,14 +54,14 @@ class JournalAdapter:
         """
         return self._replica.adjudicator.predict_conflict
 
-    def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
+    def resolve(self, txid: int, callback: Callable[[str], None], *, fences: bool) -> None:
         """Pass a transaction's status to `callback`: committed, aborted, in progress or unknown.
 
-        The lookup runs in the background, and forces a decision on an outcome that is still open.
+        The lookup runs in the background. With `fences`, it forces a decision on an outcome that is still open.
         """
 
         async def ask() -> None:
-            callback((await self._replica.resolve(txid)).value)
+            callback((await self._replica.resolve(txid, fences=fences)).value)
 
         self._spawn(ask())
 

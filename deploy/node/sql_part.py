@@ -51,7 +51,7 @@ from frontend.session.protocol.memory_pressure import end_largest
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.open_transactions import serve_open_transactions
+from frontend.session.state.open_transactions import local_status, serve_open_transactions
 from frontend.session.system.activity import serve_activity
 from frontend.session.system.node_statistics import serve_statistics
 from frontend.session.system.pg_locks import serve_lock_views
@@ -402,6 +402,7 @@ class SqlPart(ABC):
             services.index_builds.poll()
             services.usage.poll()
             services.presence.update({client.login.database for client in clients_of(services)})
+            services.status_requests.poll(lambda txid: local_status(services, txid))
             end_deadlocks(services)
             end_sessions_of_dropped_databases(services)
             await asyncio.sleep(PROGRESS_SECONDS)

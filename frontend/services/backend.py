@@ -59,11 +59,11 @@ class Journal(Proposer, Protocol):
         replaces the adjudicator.
         """
 
-    def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
+    def resolve(self, txid: int, callback: Callable[[str], None], *, fences: bool) -> None:
         """Pass the status of a transaction to `callback`: committed, aborted, in progress or unknown.
 
-        Asking has a side effect: if the transaction is not in the journal, the request races with it to decide the
-        outcome, and a transaction that loses can never commit.
+        A transaction that is not in the journal is in progress, unless the request `fences` it. The two then race to
+        decide the outcome, and a transaction that loses can never commit.
         """
 
 

@@ -90,7 +90,7 @@ def verdict_error(
         return SqlError(
             "40001",
             OC000,
-            detail=f"Transaction {txid} was aborted because its status was queried before it was decided.",
+            detail=f"Transaction {txid} was aborted because its status was queried while its node did not answer.",
         )
     return refusal(verdict)
 

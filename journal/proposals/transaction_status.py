@@ -51,7 +51,7 @@ class TransactionStatus(enum.Enum):
     ABORTED = "aborted"
     """The transaction is not in the journal and never will be."""
     PENDING = "in progress"
-    """The queried node has queued or ordered the proposal, but it has no verdict yet."""
+    """The transaction may still commit: the queried node awaits its verdict, or was asked not to fence it."""
     UNKNOWN = "unknown"
 
 
@@ -80,8 +80,8 @@ class Journal(Protocol):
         """Order a proposal and return its verdict."""
 
 
-async def resolve(journal: Journal, txid: int) -> TransactionStatus:
-    """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit.
+async def resolve(journal: Journal, txid: int, *, fences: bool = True) -> TransactionStatus:
+    """Return the outcome of a transaction. With `fences`, an undecided one can then no longer commit.
 
     The duration is bounded by the timeouts of a strong read and of a commit, plus the event log search.
 
@@ -103,6 +103,8 @@ async def resolve(journal: Journal, txid: int) -> TransactionStatus:
         return TransactionStatus.UNKNOWN
     if txid < 1 << 32:  # No transaction has such an id, and the fence would change the catalog object with that OID.
         return TransactionStatus.UNKNOWN
+    if not fences:
+        return TransactionStatus.PENDING
     own = journal.transaction_ids.next()
     who = (node_of_transaction(own), "", "sys.transaction_status")
     verdict = await journal.submit(

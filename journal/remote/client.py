@@ -309,12 +309,12 @@ class JournalClient:
         """Submit a transaction's proposal for commit, and wait for its verdict."""
         return await result_of(partial(self.propose, proposal))
 
-    async def resolve(self, txid: int) -> TransactionStatus:
-        """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit."""
+    async def resolve(self, txid: int, *, fences: bool = True) -> TransactionStatus:
+        """Return the outcome of a transaction. With `fences`, an undecided one can then no longer commit."""
         if txid in self._commits.undecided:
             return TransactionStatus.PENDING
         try:
-            status, position = await self._follower.ask(None, messages.RESOLVE, txid)
+            status, position = await self._follower.ask(None, messages.RESOLVE, (txid, fences))
         except ConnectionError:
             return TransactionStatus.UNKNOWN
         has_event = self._follower.expect(None, position) or await self._wait(position)

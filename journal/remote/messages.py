@@ -216,7 +216,7 @@ BARRIER = Kind[int, Confirmed]("barrier")  # also answered by relays
 PROPOSE = Kind[Proposal, Decided]("propose")
 STAGE = Kind[list[Fragment], Decided]("journal.stage")  # COMMITTED once they are in the log
 ABANDON = Kind[int, None]("journal.abandon")  # transaction id
-RESOLVE = Kind[int, tuple[TransactionStatus, int]]("journal.resolve")  # transaction id -> status, position
+RESOLVE = Kind[tuple[int, bool], tuple[TransactionStatus, int]]("journal.resolve")  # id, fences -> status, position
 
 # Answered by `journal.remote.feed_server`, which sends the last four.
 COMMIT_TS = Kind[int, int]("journal.commit_ts")  # position -> commit timestamp, `REMOVED` or `ABSENT`

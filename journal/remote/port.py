@@ -160,9 +160,11 @@ class MemberPort:
         elif not self._spawn(self._conclude(proposal, answer)):
             answer(_BUSY)
 
-    def _on_resolve(self, channel: Channel, txid: int, reply: Reply) -> None:
+    def _on_resolve(self, channel: Channel, request: tuple[int, bool], reply: Reply) -> None:
+        txid, fences = request
+
         async def resolve() -> None:
-            reply((await self._replica.resolve(txid), self._machine.frontier.position))
+            reply((await self._replica.resolve(txid, fences=fences), self._machine.frontier.position))
 
         if not self._spawn(resolve()):
             reply(None)

@@ -421,12 +421,12 @@ class Replica:
         """Return the encoded writes of the fragment in a Raft entry."""
         return load_fragment(self.log, index).packed
 
-    async def resolve(self, txid: int) -> TransactionStatus:
-        """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit.
+    async def resolve(self, txid: int, *, fences: bool = True) -> TransactionStatus:
+        """Return the outcome of a transaction. With `fences`, an undecided one can then no longer commit.
 
         See `journal.proposals.transaction_status`.
         """
-        return await resolve(self, txid)
+        return await resolve(self, txid, fences=fences)
 
     async def commit_nothing(self) -> Verdict:
         """Commit an event without writes, which advances the journal's time."""

@@ -18,7 +18,15 @@ import pytest
 from psycopg import errors
 
 from deploy.sandbox.local_cluster import LocalCluster
-from tests.cluster.test_three_regions import cluster, connect, eventually, full_nodes, lead, value
+from tests.cluster.test_three_regions import (
+    cluster,
+    connect,
+    eventually,
+    full_nodes,
+    insert_until_committed,
+    lead,
+    value,
+)
 from tests.frontend.session.test_protocol import SYNC, run
 from tests.frontend.wire.serving import RawClient, closing_raw, kinds
 
@@ -79,16 +87,38 @@ def test_insert_conflicts_with_create_index_in_another_region(here_and_there: tu
     assert value(here, "SELECT count(*) FROM t WHERE v = 77") == 0
 
 
-def test_transaction_reported_as_aborted_cannot_commit(here_and_there: tuple[Connection, Connection]) -> None:
+def test_transaction_reported_as_aborted_cannot_commit(
+    cluster: LocalCluster, here_and_there: tuple[Connection, Connection]
+) -> None:
     here, there = here_and_there
     here.execute("BEGIN")
     here.execute("INSERT INTO t VALUES (3, 0)")
     number = value(here, "SELECT txid_current()")
+    silent, other = full_nodes(cluster)
+    cluster.pause(silent)
+    try:
+        insert_until_committed(cluster, other, 800)
+        assert value(there, f"SELECT sys.transaction_status({number})") == "aborted"
+    finally:
+        cluster.resume(silent)
+    cluster.wait_until_ready([silent])
     with pytest.raises(errors.SerializationFailure):
-        after_it_came(here, there, lambda: there.execute("SELECT sys.transaction_status(%s)", (number,)))
+        after_it_came(here, there, lambda: None)
         here.execute("COMMIT")
     here.execute("ROLLBACK")
     assert value(there, "SELECT count(*) FROM t WHERE id = 3") == 0
+
+
+@pytest.mark.parametrize(("end", "outcome"), [("COMMIT", "committed"), ("ROLLBACK", "aborted")])
+def test_asking_for_its_status_does_not_abort_a_transaction(
+    here_and_there: tuple[Connection, Connection], end: str, outcome: str
+) -> None:
+    here, there = here_and_there
+    here.execute("BEGIN; INSERT INTO t VALUES (3, 0)")
+    status = f"SELECT txid_status({value(here, 'SELECT txid_current()')})"
+    assert value(there, status) == "in progress"
+    here.execute(end)
+    assert value(there, status) == outcome
 
 
 def test_child_insert_does_not_conflict_with_parent_update_in_another_region(

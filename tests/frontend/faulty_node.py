@@ -4,6 +4,7 @@
 - `interrupt(true)` cancels the statement at the next place where the watchdog could, and where that has not been tried.
   `interrupt(false)` ends that, and returns whether there was no such place.
 - `offload(pid)` does the same with a forked worker, for the statements of another session. `offload(0)` ends that.
+- `fail(pid)` makes a statement of another session fail wherever it can be preempted or offloaded. `fail(0)` ends that.
 """
 
 from __future__ import annotations
@@ -57,8 +58,19 @@ def _offload(pid: int, frame: FrameType, place: object) -> None:
             raise worker.offloaded_exception()
 
 
+def _fail(pid: int, frame: FrameType, place: object) -> None:
+    task = task_to_preempt(frame)
+    session: Any = offloadable_session(frame) if task is None else task.session
+    if session is not None and session.context.backend_pid == pid:
+        _tried.add(place)
+        error = SqlError("57014", str(place))
+        raise Interrupted(error) if session.tasks.is_running_here else error  # Outside a task, a fork can fail.
+
+
 def _switch(fault: Callable[..., None], session: Any, context: Any, arguments: Any) -> bool:
     was_on = sys.getprofile() is not None
+    if was_on:
+        _tried.clear()  # The next statement starts with all places again.
     sys.setprofile(partial(_at_new_places, partial(fault, arguments[0])) if arguments[0] else None)
     return was_on
 
@@ -66,7 +78,7 @@ def _switch(fault: Callable[..., None], session: Any, context: Any, arguments: A
 def _compile(context: Any, routine: Any, site: Any, scope: int) -> Any:
     if routine.name == "forge":
         return lambda session, context, arguments: arguments[0]
-    if fault := {"interrupt": _interrupt, "offload": _offload}.get(routine.name):
+    if fault := {"interrupt": _interrupt, "offload": _offload, "fail": _fail}.get(routine.name):
         return partial(_switch, fault)
     return compile_routine(context, routine, site, scope)
 

@@ -62,6 +62,10 @@ class AdvisoryLockRequest:
         self.on_granted: Callable[[], object] = lambda: None
         self.on_lost: Callable[[], object] = lambda: None
 
+    def conflicts_with(self, other: AdvisoryLockRequest) -> bool:
+        """Check whether two requests for one lock exclude each other."""
+        return other.process_id != self.process_id and not (other.is_shared and self.is_shared)
+
 
 class AdvisoryLockQueues:
     """The first-come, first-served request queues of all advisory locks known to a node."""
@@ -79,6 +83,16 @@ class AdvisoryLockQueues:
     def add(self, ticket: AdvisoryLockRequest) -> None:
         """Append the lock request to the queue of its lock."""
         self._queues.setdefault(ticket.key, []).append(ticket)
+
+    def add_before_waiters(self, ticket: AdvisoryLockRequest) -> None:
+        """Queue the request ahead of those that wait for its session, with which it would otherwise deadlock.
+
+        A cluster cannot do this, because every node must derive the order from the commit timestamps of the tickets.
+        """
+        queue = self._queues.setdefault(ticket.key, [])
+        own = [each for each in queue if each.process_id == ticket.process_id]
+        waiting = (place for place, other in enumerate(queue) if any(map(other.conflicts_with, own)))
+        queue.insert(next(waiting, len(queue)), ticket)
 
     def remove(self, ticket: AdvisoryLockRequest) -> None:
         """Remove the lock request, and call `on_granted` on each later request in its queue that is not blocked."""
@@ -100,7 +114,7 @@ class AdvisoryLockQueues:
         for other in self._queues.get(ticket.key, ()):
             if other is ticket:
                 break
-            if other.process_id != ticket.process_id and not (other.is_shared and ticket.is_shared):
+            if other.conflicts_with(ticket):
                 found.append(other)
         return found
 
@@ -170,7 +184,7 @@ class AdvisoryLocks:
 
         A queued request is not necessarily granted.
         """
-        self._queues.add(ticket)
+        self._queues.add_before_waiters(ticket)
         done(COMMITTED)
 
     def leave(self, ticket: AdvisoryLockRequest, done: Done) -> None:

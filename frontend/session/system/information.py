@@ -31,9 +31,10 @@ from frontend.evaluation.system_information import (
     TableActivity,
     UsageHour,
 )
+from frontend.services.status_requests import ENDED
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
-from frontend.session.state.open_transactions import is_in_progress
+from frontend.session.state.open_transactions import local_status
 from frontend.session.system import node_statistics, pg_locks, webhook_functions
 from frontend.session.system.activity import RegionActivity, session_row
 from frontend.session.system.hba_views import mapping_rows, rule_rows
@@ -91,8 +92,7 @@ class SessionInformation:
     def transaction_status(self, txid: int) -> Steps[str]:
         """Return a transaction's status: "committed", "aborted", "in progress" or "unknown".
 
-        A transaction that is open on this node and has not been proposed is in progress. For any other, including one
-        whose COMMIT is pending on this node, the lookup itself forces a final outcome.
+        A transaction that its node has given up, or whose node is silent, is fenced so that it can no longer commit.
         """
         if txid <= 0:
             return "unknown"  # not a valid transaction ID
@@ -104,10 +104,15 @@ class SessionInformation:
     @waits_in_node
     def _resolve(self, txid: int) -> Steps[str]:
         services = self._client.services
-        if is_in_progress(self._client, txid):
-            return "in progress"
+        if services.status_requests.is_own(txid):
+            status = local_status(services, txid)
+        elif (status := (yield from self._look_up(txid, fences=False))) == "in progress":
+            status = yield from services.status_requests.ask(txid)
+        return (yield from self._look_up(txid, fences=True)) if status == ENDED else status
+
+    def _look_up(self, txid: int, *, fences: bool) -> Steps[str]:
         answers: list[str] = []
-        services.backend.journal.resolve(txid, answers.append)
+        self._client.services.backend.journal.resolve(txid, answers.append, fences=fences)
         waited = 0.0
         while not answers:
             if waited > STATUS_SECONDS_MAX:

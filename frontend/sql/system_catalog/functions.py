@@ -666,11 +666,11 @@ def txid_current_if_assigned(context: Context) -> int | None:
 
 @scalar("sys.transaction_status(int8)", context=True, blocking=True)
 def transaction_status(context: Context, txid: int) -> Generator[float, None, str]:
-    """Return a transaction's outcome: `committed`, `aborted`, `in progress` (open on this node) or `unknown`.
+    """Return a transaction's outcome: `committed`, `aborted`, `in progress` or `unknown`.
 
-    Calling the function decides the outcome: a transaction on any node that has not committed by then never will (its
-    COMMIT gets 40001), so `aborted` means that it is safe to retry. The result is `unknown` if the node cannot reach a
-    quorum, or if the journal does not retain enough history. A transaction that wrote nothing is not in the journal.
+    An `aborted` transaction can never commit, so it is safe to retry. If its node does not answer within six seconds,
+    the function aborts it. The result is `unknown` if the queried node cannot reach a quorum, or if the journal does
+    not retain enough history. A transaction that wrote nothing is not in the journal, and counts as `aborted`.
     `txid_status` and `pg_xact_status` are PostgreSQL's names for this function, and return NULL instead of `unknown`.
     Get the transaction id from `txid_current()` before the commit, or from the DETAIL of error 40003 afterwards.
     """

@@ -2,15 +2,18 @@
 
 Method: `tests.frontend.faulty_node` cancels a statement at each place in turn, and a handler compares the session's
 state with that before. The statements run code as another role. Likewise, a statement that is offloaded at any place
-and then retried must undo its own writes and no others.
+and then retried must undo its own writes and no others. A client's own statements, with and without a savepoint,
+must also leave no lock behind, and work when they are repeated.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import count
 
 import pytest
+from psycopg import errors
 
 from tests.server import Server
 from tests.soak import soak
@@ -93,3 +96,72 @@ def test_offload_at_every_place(condition: str, is_prepared: bool) -> None:
             if is_done:
                 break
         assert number > 5
+
+
+STATEMENTS = (
+    "UPDATE parent SET k = 2",
+    "INSERT INTO item VALUES (1, 5), (7, 7) ON CONFLICT (k) DO UPDATE SET v = excluded.v",
+    "INSERT INTO item VALUES (7, 7)",
+    "INSERT INTO item VALUES (1, 5), (7, 7) ON CONFLICT DO NOTHING",
+    "UPDATE item SET k = 8, v = 8 WHERE k = 1",
+    "WITH gone AS (DELETE FROM item RETURNING k) INSERT INTO log TABLE gone",
+    "MERGE INTO item USING parent ON item.k = parent.k WHEN MATCHED THEN DELETE",
+    "SELECT set_config('role', 'other', false), pg_advisory_xact_lock(k) FROM item FOR SHARE",
+    "DO 'DECLARE r item; BEGIN FOR r IN SELECT * FROM item FOR UPDATE LOOP DELETE FROM item; END LOOP; END'",
+    "TRUNCATE item, log",
+    "CREATE INDEX made ON owned (k)",
+    *SLOW,
+)
+RESET = """
+DROP SCHEMA IF EXISTS s CASCADE; DROP INDEX IF EXISTS made; TRUNCATE parent, child, log, item;
+INSERT INTO parent VALUES (1); INSERT INTO child VALUES (1); INSERT INTO item VALUES (1, 1), (2, 2)
+"""
+WHOLE_STATE = f"""SELECT {STATE}, array(SELECT item::text FROM item), array(SELECT k FROM item WHERE v = 1),
+    to_regclass('made') IS NULL, to_regnamespace('s') IS NULL,
+    array(SELECT locktype || mode FROM pg_locks WHERE pid = pg_backend_pid() ORDER BY 1)"""
+
+
+@pytest.fixture(scope="module")
+def faulty() -> Iterator[Server]:
+    """Yield a node that can inject faults, and verify its indexes and constraints afterward."""
+    server = Server()
+    server.module = "tests.frontend.faulty_node"
+    with server:
+        with server.connect() as admin:
+            admin.execute(
+                f"{SETUP}; CREATE FUNCTION fail(int) RETURNS bool RETURN true; GRANT CREATE ON SCHEMA public TO other; "
+                "CREATE TABLE item (k int PRIMARY KEY, v int UNIQUE); GRANT ALL ON item TO mal; "
+                "CREATE PUBLICATION items FOR TABLE item"
+            )
+        yield server
+        assert server.stop() == 0
+        assert (report := server.verify())["ok"], report
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.parametrize(
+    "statement", [pytest.param(each, marks=[] if "ON CONFLICT (k)" in each else soak) for each in STATEMENTS]
+)
+def test_failure_at_every_place(faulty: Server, statement: str, in_block: bool) -> None:
+    with faulty.connect() as admin, faulty.connect(user="mal") as session:
+        admin.execute(RESET)
+        if in_block:
+            session.execute("BEGIN; INSERT INTO item VALUES (3, 3); SAVEPOINT before")
+        before, failures = session.execute(WHOLE_STATE).fetchall(), 0
+        while True:
+            admin.execute(f"SELECT fail({session.info.backend_pid}) FROM pg_sleep(0)")
+            try:
+                session.execute(statement, prepare=False)
+                break
+            except errors.QueryCanceled as error:
+                place, failures = str(error), failures + 1
+            if in_block:
+                session.execute("ROLLBACK TO before")
+            assert session.execute(WHOLE_STATE).fetchall() == before, place
+            admin.execute("BEGIN; SELECT FROM parent, child, item FOR UPDATE NOWAIT; ROLLBACK")
+        assert admin.execute("SELECT fail(0) FROM pg_sleep(0)").fetchall() == [(True,)], "a failure was swallowed"
+        session.execute("COMMIT")
+        print(f"{failures} places")
+        assert failures > 5
