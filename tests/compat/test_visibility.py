@@ -10,7 +10,9 @@ from __future__ import annotations
 import re
 
 import psycopg
+import pytest
 
+from frontend.sql.system_catalog.information_usage import REFUSED
 from frontend.sql.system_catalog.registry import all_relations
 from tests.oracle import Oracle
 from tests.server import Server
@@ -52,7 +54,8 @@ def test_access_to_system_relations_matches_postgresql(boreal: Server, oracle: O
     assert {name for name in ours if name.startswith("sys.")} == PUBLICLY_READABLE.keys()
     shared = sorted(ours - PUBLICLY_READABLE.keys())
     theirs = sqlstates(oracle.dsn, shared)
-    assert sqlstates(boreal.dsn, shared) == theirs
+    refused = {name: theirs[name] or "0A000" for name in [f"information_schema.{each}" for each in REFUSED]}
+    assert sqlstates(boreal.dsn, shared) == theirs | refused
     assert sum(state == "42501" for state in theirs.values()) > 15
 
 
@@ -74,14 +77,6 @@ GRANT SELECT ON visibility.sizes, visibility.numbers TO visibility_reader;
 RESET ROLE
 """
 ROLES = ("postgres", "visibility_owner", "visibility_writer", "visibility_reader", "visibility_outsider")
-
-
-PRIVILEGE_VIEWS = {
-    "data_type_privileges", "role_udt_grants", "role_usage_grants", "udt_privileges", "usage_privileges",
-}  # fmt: skip
-"""Views left out of the comparison because they are still empty: Boreal lists no privileges on types, sequences or
-schemas in them.
-"""
 
 
 def names_seen(dsn: str, relations: dict[str, list[str]]) -> dict[tuple[str, str], list[tuple[str, ...]]]:
@@ -108,13 +103,19 @@ def names_seen(dsn: str, relations: dict[str, list[str]]) -> dict[tuple[str, str
     return found
 
 
+@pytest.mark.parametrize("name", REFUSED)
+def test_a_view_whose_rows_are_not_computed_is_refused(boreal: Server, name: str) -> None:
+    with boreal.connect() as connection, pytest.raises(psycopg.errors.FeatureNotSupported, match=name):
+        connection.execute(f"TABLE information_schema.{name}")
+
+
 def test_information_schema_shows_only_accessible_objects(boreal: Server, oracle: Oracle) -> None:
     relations = {}
     for relation in all_relations():
         columns = [name for name, _, _ in relation.columns if name.endswith(("_schema", "_name", "definition"))]
         if (
             relation.schema == "information_schema"
-            and relation.name not in PRIVILEGE_VIEWS
+            and relation.name not in REFUSED
             and any(name.endswith("_schema") for name in columns)
         ):
             relations[f"information_schema.{relation.name}"] = columns

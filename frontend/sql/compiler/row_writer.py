@@ -50,7 +50,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.transaction import locks
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
-from frontend.transaction.transaction import Transaction
+from frontend.transaction.transaction import KEY_SHARE, Transaction
 from frontend.transaction.write_buffer import (
     DELETE,
     ENTRY_DELETE,
@@ -387,6 +387,14 @@ def _put_kind(unique: str) -> str:
     return f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
 
 
+def _is_foreign_entry(transaction: Transaction, entry: bytes, suffix: bytes) -> bool:
+    """Check whether an entry of a unique index that is being built points to a duplicate of the row with `suffix`."""
+    if transaction.get(entry) in (None, suffix):
+        return False
+    transaction.lock(entry, KEY_SHARE)  # If the other row is deleted, the build may give the entry to this one.
+    return True
+
+
 class _Moved(NamedTuple):
     """Names of the locals that hold one index's old and new entry in an UPDATE, and whether each must be unique."""
 
@@ -557,6 +565,12 @@ class _WriterSource:
         if not bound.index.has_entry_lists:
             return nullcontext()
         return function.block(f"if not {is_listed} and {not bound.index.valid}:")
+
+    def _is_foreign(self, bound: logical.BoundIndex, entry: str, unique: str, suffix: str) -> str:
+        """Return source that tests whether an old row's computed entry belongs to another row, or "" if it cannot."""
+        if bound.index.valid or not unique:
+            return ""
+        return f"{unique} and {self.module.bind(_is_foreign_entry, 'is_foreign')}(transaction, {entry}, {suffix})"
 
     def _duplicate(self, bound: logical.BoundIndex | None, values: list[str], row: str, key: str) -> str:
         """Return source that raises 23505 for a duplicate of the key in the local `key`."""
@@ -812,7 +826,9 @@ class _WriterSource:
                 else:
                     with self._row_entry(function, bound) as (entry, unique, _):
                         kind = f"{UNIQUE_DELETE} if {unique} else {ENTRY_DELETE}" if unique else str(ENTRY_DELETE)
-                        function.line(f"transaction.put({entry}, b'', {kind})")
+                        is_foreign = self._is_foreign(bound, entry, unique, "suffix")
+                        with function.only_if(is_foreign and f"not ({is_foreign})"):
+                            function.line(f"transaction.put({entry}, b'', {kind})")
                 if lists:
                     function.line(f"{lists}.remove(transaction, suffix)")
         function.finish("None")
@@ -853,6 +869,8 @@ class _WriterSource:
                 with self._unless_listed(function, bound, "listed"), self._if_indexed(function, bound, "old"):
                     unique, _ = self._entry(function, bound, "old", "old_suffix", names.old)
                     function.line(f"{names.unique_old} = {unique or 'False'}")
+                    if is_foreign := self._is_foreign(bound, names.old, unique, "old_suffix"):
+                        function.line(f"if {is_foreign}: {names.old} = None")
                 with self._if_indexed(function, bound, "new"):
                     unique, values = self._entry(function, bound, "new", "suffix", names.new)
                     if unique:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from frontend.access.acl import PUBLIC, Acl
 from frontend.builtin.procs import proc_by_oid
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.references import known_references
 from frontend.sql.system_catalog import registry
-from frontend.sql.system_catalog.initial_objects import extension_members
+from frontend.sql.system_catalog.initial_objects import default_acl_oid, extension_members
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.sql.system_catalog.relations import (
@@ -43,6 +44,7 @@ from storage.catalog.objects import (
     Extension,
     Index,
     MaterializedView,
+    Policy,
     Publication,
     Role,
     Sequence,
@@ -56,6 +58,8 @@ from storage.catalog.objects import (
 from storage.catalog.references import SEPARATOR, definitions_of, used_oids
 from storage.catalog.type_oids import array_of, is_user_type
 
+_DEFAULT_ACL_OID = 826
+
 
 @rows_of("pg_catalog", "pg_depend")
 def _pg_depend(context: Context) -> Iterator[Row]:
@@ -63,6 +67,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     catalog = context.catalog
     yield from text_search_dependencies(catalog)
     yield from routine_dependencies(catalog)
+    for default in catalog.database.default_acls:
+        if default.schema:
+            yield (_DEFAULT_ACL_OID, default_acl_oid(default), 0, NAMESPACE_OID, default.schema, 0, "a")
     for item in catalog.objects.values():
         yield from dict.fromkeys(_definitions(catalog, item))
         if (schema := getattr(item, "schema", 0)) and not isinstance(item, Index):
@@ -97,12 +104,7 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                 yield from _types_of_columns(item)
                 rule = rule_oid(item.oid)
                 yield (REWRITE_OID, rule, 0, CLASS_OID, item.oid, 0, "i")
-                for relation, number in item.column_uses:
-                    yield (REWRITE_OID, rule, 0, CLASS_OID, relation, number, "n")
-                used = {relation for relation, _ in item.column_uses}
-                for relation in item.depends_on:
-                    if relation not in used:
-                        yield (REWRITE_OID, rule, 0, CLASS_OID, relation, 0, "n")
+                yield from _relations_read(REWRITE_OID, rule, item)
                 for constraint in item.grouped_keys:
                     yield (REWRITE_OID, rule, 0, CONSTRAINT_OID, constraint, 0, "n")
             case Table():
@@ -153,6 +155,16 @@ _PARTS = {
 }
 
 
+def _relations_read(kind: int, oid: int, reader: View | MaterializedView | Policy, own: int = 0) -> Iterator[Row]:
+    """Yield the dependencies on the columns that `reader` uses, and on its other relations except `own`."""
+    for relation, number in reader.column_uses:
+        yield (kind, oid, 0, CLASS_OID, relation, number, "n")
+    used = {own, *[relation for relation, _ in reader.column_uses]}
+    for relation in reader.depends_on:
+        if relation not in used:
+            yield (kind, oid, 0, CLASS_OID, relation, 0, "n")
+
+
 def _triggers(relation: Table | View) -> Iterator[Row]:
     for trigger in relation.triggers:
         if trigger.function >= FIRST_USER_OID or "." in proc_by_oid(trigger.function).name:
@@ -180,6 +192,9 @@ def _table(table: Table) -> Iterator[Row]:
     yield from _types_of_columns(table)
     if table.parent:
         yield (CLASS_OID, table.oid, 0, CLASS_OID, table.parent, 0, "a")
+    for policy in table.policies:
+        yield (POLICY_OID, policy.oid, 0, CLASS_OID, table.oid, 0, "a")
+        yield from _relations_read(POLICY_OID, policy.oid, policy, table.oid)
     for parent in table.inherits:
         yield (CLASS_OID, table.oid, 0, CLASS_OID, parent, 0, "n")
     for column in table.columns:
@@ -218,8 +233,24 @@ def _pg_shdepend(context: Context) -> Iterator[Row]:
         if isinstance(item, Role | Index):
             continue
         kind, database = class_of(item), 0 if isinstance(item, Database) else context.catalog.database_oid
-        if item.owner != BOOTSTRAP_ROLE_OID:
-            yield (database, kind, item.oid, 0, AUTHID_OID, item.owner, "o")
-        for grantee, _, _ in item.acl or ():
-            if grantee and grantee != item.owner and grantee != BOOTSTRAP_ROLE_OID:
-                yield (database, kind, item.oid, 0, AUTHID_OID, grantee, "a")
+        yield from _on_roles((database, kind, item.oid, 0), "o", {item.owner})
+        yield from _on_roles((database, kind, item.oid, 0), "a", _roles_in(item.acl) - {item.owner})
+        for column in item.columns if isinstance(item, Table | View) else ():
+            if not column.dropped:
+                yield from _on_roles(
+                    (database, kind, item.oid, column.number), "a", _roles_in(column.acl) - {item.owner}
+                )
+        for policy in item.policies if isinstance(item, Table) else ():
+            yield from _on_roles((database, POLICY_OID, policy.oid, 0), "r", set(policy.roles))
+    for default in context.catalog.database.default_acls:
+        address = context.catalog.database_oid, _DEFAULT_ACL_OID, default_acl_oid(default), 0
+        yield from _on_roles(address, "o", {default.role})
+        yield from _on_roles(address, "a", _roles_in(default.acl) - {default.role})
+
+
+def _roles_in(acl: Acl | None) -> set[int]:
+    return {role for grantee, grantor, _ in acl or () for role in (grantee, grantor)}
+
+
+def _on_roles(address: Row, kind: str, roles: set[int]) -> list[Row]:
+    return [(*address, AUTHID_OID, role, kind) for role in sorted(roles - {PUBLIC, BOOTSTRAP_ROLE_OID})]

@@ -26,10 +26,15 @@ def _visible(context: Context) -> Iterator[tuple[Proc, Routine | None]]:
             yield proc_of(catalog, routine), routine
 
 
+def specific_name(name: str, oid: int) -> str:
+    """Return the name that distinguishes a routine from its overloads."""
+    suffix = f"_{oid}"
+    return name[: 63 - len(suffix)] + suffix
+
+
 def _names(context: Context, proc: Proc, routine: Routine | None, *, is_specific_only: bool = False) -> dict[str, str]:
     schema = "pg_catalog" if routine is None else context.catalog.objects[routine.schema].name
-    suffix = f"_{proc.oid}"
-    names = name_columns(context, "specific", schema, proc.name[: 63 - len(suffix)] + suffix)
+    names = name_columns(context, "specific", schema, specific_name(proc.name, proc.oid))
     return names if is_specific_only else names | name_columns(context, "routine", schema, proc.name)
 
 

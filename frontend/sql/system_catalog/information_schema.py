@@ -459,7 +459,7 @@ def _applicable_roles(context: Context) -> Iterator[Row]:
                 yield (item.name, "pg_database_owner", "NO")
 
 
-def _granted(catalog: Catalog, acl: Acl, owner: int) -> Iterator[tuple[str, str, str, str]]:
+def granted(catalog: Catalog, acl: Acl, owner: int) -> Iterator[tuple[str, str, str, str]]:
     """Yield (grantor, grantee, privilege code, is_grantable) for each privilege in an ACL."""
     for grantee, grantor, text in acl:
         to = "PUBLIC" if grantee == PUBLIC else owner_name(catalog, grantee)
@@ -472,7 +472,7 @@ def _granted(catalog: Catalog, acl: Acl, owner: int) -> Iterator[tuple[str, str,
 def _table_privileges(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
     for schema, item in _relations(context, objects):
-        for grantor, grantee, letter, grantable in _granted(context.catalog, access_of(item).acl, item.owner):
+        for grantor, grantee, letter, grantable in granted(context.catalog, access_of(item).acl, item.owner):
             privilege = PRIVILEGES_BY_CODE[letter]
             yield (grantor, grantee, database, schema, item.name, privilege, grantable, _yes(letter == "r"))
 
@@ -486,7 +486,7 @@ def _column_privileges(context: Context, objects: Objects) -> Iterator[Row]:
             if column.dropped:
                 continue
             acl = merged(access_of(item).acl, column.acl or ())
-            for grantor, grantee, letter, grantable in _granted(context.catalog, acl, item.owner):
+            for grantor, grantee, letter, grantable in granted(context.catalog, acl, item.owner):
                 if letter in ALL_PRIVILEGES["column"]:
                     privilege = PRIVILEGES_BY_CODE[letter]
                     yield (grantor, grantee, database, schema, item.name, column.name, privilege, grantable)

@@ -31,7 +31,7 @@ from frontend.sql.system_catalog.relations import (
 )
 from frontend.sql.system_catalog.routines import LANGUAGE_CLASS_OID, LANGUAGES
 from storage.catalog.bootstrap import bootstrap_catalog
-from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID, DefaultAcl
 
 PLPGSQL_EXTENSION_OID = 13002
 _DEFAULT_ACL_BASE = 0x80000000
@@ -57,11 +57,15 @@ def _pg_init_privs(context: Context) -> Iterator[Row]:
             yield (oid, CLASS_OID, 0, "e", acl_texts(context.catalog, installed))
 
 
+def default_acl_oid(item: DefaultAcl) -> int:
+    """Return the OID of a row of pg_default_acl, which has no record of its own."""
+    return _DEFAULT_ACL_BASE + (item.role * 65_537 + item.schema * 8 + "rSfTn".index(item.kind)) % _DEFAULT_ACL_BASE
+
+
 @rows_of("pg_catalog", "pg_default_acl")
 def _pg_default_acl(context: Context) -> Iterator[Row]:
     for item in context.catalog.database.default_acls:
-        oid = _DEFAULT_ACL_BASE + (item.role * 65_537 + item.schema * 8 + "rSfTn".index(item.kind)) % _DEFAULT_ACL_BASE
-        yield (oid, item.role, item.schema, item.kind, acl_texts(context.catalog, item.acl))
+        yield (default_acl_oid(item), item.role, item.schema, item.kind, acl_texts(context.catalog, item.acl))
 
 
 @rows_of("pg_catalog", "pg_extension")

@@ -227,6 +227,10 @@ RULES: dict[tuple[str, str], Rule] = {
     ("information_schema", "column_privileges"): _of_grants(public=True),
     ("information_schema", "role_table_grants"): _of_grants(public=False),
     ("information_schema", "role_column_grants"): _of_grants(public=False),
+    ("information_schema", "usage_privileges"): _of_grants(public=True),
+    ("information_schema", "udt_privileges"): _of_grants(public=True),
+    ("information_schema", "role_usage_grants"): _of_grants(public=False),
+    ("information_schema", "role_udt_grants"): _of_grants(public=False),
     ("pg_catalog", "pg_sequences"): _sequence_positions,
 }
 

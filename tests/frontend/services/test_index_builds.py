@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 import psycopg
@@ -187,6 +188,24 @@ def start_build(pool: ThreadPoolExecutor, client: Connection, other: Connection,
     while not any(rows for (rows,) in other.execute("select tuples_done from pg_stat_progress_create_index")):
         assert not building.done()
     return building
+
+
+@pytest.mark.parametrize("key", ["c", "abs(c)"])
+@pytest.mark.parametrize("change", ["delete from big", "update big set c = null", "update big set id = 999998"])
+def test_changing_a_duplicate_during_a_unique_build_leaves_the_other_entry(node: Server, key: str, change: str) -> None:
+    """The last row duplicates the first, and changes when the build is between them. The build may also fail."""
+    with node.connect() as connection:
+        connection.execute("insert into big (id, c) values (999999, -1)")
+        job = value(connection, f"create unique index async twice on big ({key})")
+        while connection.execute("select tuples_done from pg_stat_progress_create_index").fetchall() == [(0,)]:
+            time.sleep(0.001)
+        with suppress(errors.UniqueViolation):
+            connection.execute(f"{change} where id = 999999")
+        connection.execute(f"call sys.wait_for_job('{job}')")
+        found = connection.execute(f"select id from big where {key} = {key.replace('c', '-1')}").fetchall()
+        was_valid = is_valid(connection, "twice")
+        connection.execute("drop index twice; delete from big where id > 900000")
+        assert found == [(1,)] or not was_valid
 
 
 def test_build_resumes_after_a_kill(node: Server) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from frontend.builtin import procs
 from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.information_usage import REFUSED
 from tests.frontend.sql.system_catalog.test_psql import Pair
 from tests.oracle import Oracle
 
@@ -42,7 +43,7 @@ def test_every_relation_of_postgresql_exists_and_can_be_read(both: Pair) -> None
         relation = registry.find(schema or "", name or "")
         assert relation is not None, f"{schema}.{name}"
         width = len(relation.columns)
-        for row in relation.rows(both.session.context):
+        for row in () if relation.name in REFUSED else relation.rows(both.session.context):
             assert len(row) == width, f"{schema}.{name}"
 
 

@@ -1,0 +1,26 @@
+-- The catalog lists the USAGE privileges, and what routines, policies and default privileges depend on.
+CREATE ROLE usage_reader;
+CREATE SEQUENCE s;
+CREATE DOMAIN d AS int;
+CREATE TYPE pair AS (a int);
+CREATE FUNCTION f(int) RETURNS int IMMUTABLE RETURN $1;
+CREATE TABLE t (a int CONSTRAINT positive CHECK (f(a) > 0), b int);
+CREATE VIEW v AS SELECT f(a) FROM t;
+CREATE FUNCTION g() RETURNS bigint RETURN nextval('s') + (SELECT f(a) FROM t);
+GRANT USAGE ON SEQUENCE s TO usage_reader WITH GRANT OPTION;
+REVOKE USAGE ON TYPE pair FROM PUBLIC;
+GRANT SELECT (b) ON t TO usage_reader;
+CREATE POLICY p ON t TO usage_reader USING (b > 0);
+ALTER DEFAULT PRIVILEGES FOR ROLE usage_reader GRANT SELECT ON TABLES TO PUBLIC;
+SELECT grantor, grantee, object_name, object_type, privilege_type, is_grantable FROM information_schema.usage_privileges WHERE object_schema = current_schema OR object_name = 'C' ORDER BY 2, 3;
+SELECT grantor, grantee, udt_name, privilege_type, is_grantable FROM information_schema.udt_privileges WHERE udt_schema = current_schema ORDER BY 2, 3;
+SELECT table_name, left(specific_name, 2) FROM information_schema.view_routine_usage WHERE table_schema = current_schema;
+SELECT constraint_name, left(specific_name, 2) FROM information_schema.check_constraint_routine_usage WHERE constraint_schema = current_schema;
+SELECT left(specific_name, 2), left(routine_name, 2) FROM information_schema.routine_routine_usage WHERE specific_schema = current_schema;
+SELECT routine_name, sequence_name FROM information_schema.routine_sequence_usage WHERE specific_schema = current_schema;
+SELECT routine_name, table_name FROM information_schema.routine_table_usage WHERE specific_schema = current_schema;
+SELECT collation_schema, character_set_name FROM information_schema.collation_character_set_applicability WHERE collation_name = 'C';
+SELECT refobjsubid, deptype FROM pg_depend WHERE classid = 'pg_policy'::regclass AND refobjid = 't'::regclass ORDER BY 1, 2;
+SELECT classid::regclass, objsubid, deptype FROM pg_shdepend WHERE refobjid = 'usage_reader'::regrole ORDER BY 1, 2;
+DROP OWNED BY usage_reader;
+DROP ROLE usage_reader;
