@@ -15,6 +15,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
 from storage.catalog import objects
 from storage.catalog.catalog import Catalog
+from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, Table, UserType, View, is_temporary
 from storage.catalog.references import SEPARATOR, references_of, used_oids, written_text
 from storage.catalog.type_oids import element_of, is_user_type
@@ -39,8 +40,10 @@ class SearchPath(tuple[str, ...]):
     Attributes:
         require_schema: `Principal.require_schema` of the session's current role.
         require_current: Under an outdated catalog, a function that may refuse a possibly qualified name.
+        depend_on: `SessionContext.depend_on_names`, for the names that no plan records.
     """
 
+    depend_on: Callable[[frozenset[tuple[str, ...]]], None]
     require_schema: Callable[[Schema, Literal["U"]], None]
     require_current: Callable[[Sequence[str]], None] | None = None
 
@@ -58,6 +61,10 @@ def searched_schemas(
             search_path.require_schema(schema, "U")
         if search_path.require_current is not None:
             search_path.require_current(names)
+        if type(catalog) is RecordingCatalog:
+            catalog.dependencies.names.add((*names,))
+        else:
+            search_path.depend_on(frozenset([(*names,)]))
     for name in names[-2:-1] or search_path:
         yield name, catalog.schema(name)
 

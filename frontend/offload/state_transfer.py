@@ -47,6 +47,7 @@ class SessionChanges(NamedTuple):
 
     Attributes:
         plain: The transaction's small attributes by name, or None if there is no transaction.
+        tables_read: See `frontend.transaction.schema_checks.SchemaChecks.read`.
         buffer_bytes: The size of the write buffer.
         locks: New or changed row locks that COMMIT checks.
         deferred: New deferred checks for COMMIT.
@@ -56,6 +57,7 @@ class SessionChanges(NamedTuple):
     """
 
     plain: dict[str, Any] | None
+    tables_read: set[int]
     buffer_bytes: int
     locks: dict[bytes, int]
     deferred: list[Any]
@@ -71,6 +73,8 @@ class SessionChanges(NamedTuple):
                 transaction.dependencies.setdefault(oid, version)
             for name, value in self.plain.items():
                 setattr(transaction, name, value)
+            if transaction.schema_checks is not None:
+                transaction.schema_checks.read |= self.tables_read
             transaction.buffer.bytes = self.buffer_bytes
             transaction.buffer.locks.update(self.locks)
         session.block.constraints.pending.extend(self.deferred)
@@ -161,6 +165,7 @@ class ForkBaseline:
             None
             if transaction is None
             else {name: getattr(transaction, name) for name in _PLAIN + transaction.TRANSFERRED},
+            set() if transaction is None or transaction.schema_checks is None else transaction.schema_checks.read,
             0 if transaction is None else transaction.buffer.bytes,
             {} if transaction is None else _changed(self._locks, transaction.buffer.locks),
             session.block.constraints.pending[self._deferred_count :],

@@ -75,6 +75,9 @@ def verdict_error(
             "an advisory lock held by this session was granted to another session",
             detail="The lock was revoked because this node was unresponsive for too long.",
         )
+    if outcome == Outcome.SCHEMA_CONFLICT and verdict.relation < 0:  # `frontend.transaction.schema_checks`
+        detail = f"Transaction {verdict.winner} changed a name or a definition that this transaction has used."
+        return SqlError("40001", OC001, detail=detail)
     if outcome == Outcome.SCHEMA_CONFLICT:
         relation = catalog.objects.get(verdict.relation)
         name = f'"{relation.name}"' if relation is not None else f"object {verdict.relation}"

@@ -10,13 +10,15 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.transaction import locks as locking
+from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
 from frontend.transaction.locks import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
+from frontend.transaction.schema_checks import SchemaChecks
 from frontend.transaction.write_buffer import Write
 from journal.event import LockStrength
 from storage.store import NEWEST
 
 if TYPE_CHECKING:
-    from frontend.transaction.transaction import TableLock, Transaction
+    from frontend.transaction.transaction import Transaction
 
 _KEYS_PER_STEP = 500
 
@@ -116,13 +118,11 @@ def checks_for_locks(transaction: Transaction, start: int) -> dict[bytes, int]:
     return checks
 
 
-def record_table_lock(transaction: Transaction, oid: int, lock: TableLock) -> None:
-    """Record a table lock that LOCK TABLE acquired, so that writes in other regions conflict with it."""
-    if transaction.table_locks is None:
-        transaction.table_locks = {}
-    if oid not in transaction.table_locks:
-        transaction.reads.ranges.append(lock.rows)
-    transaction.table_locks[oid] = lock
+def ddl_locks(transaction: Transaction) -> list[tuple[int, int]]:
+    """Return the (OID, mode) of each lock that the transaction's DDL needs."""
+    checks = transaction.schema_checks or SchemaChecks()
+    others = [(oid, ACCESS_EXCLUSIVE) for oid in checks.without_ddl_lock(transaction.catalog_changes)]
+    return [(lock.oid, lock.mode) for lock in checks.locks if lock.is_ddl] + others
 
 
 def release_unneeded(transaction: Transaction, keys: Iterable[LockKey]) -> None:
@@ -160,8 +160,9 @@ def lock_for_commit(transaction: Transaction) -> None:
         writes = [(key, buffer.writes[key]) for key in others if isinstance(key, bytes) and key in buffer.writes]
     wanted = [(key, strengths[kind]) for key, (_, kind) in writes if strengths[kind]]
     wanted += [(key, STRENGTH_OF_LOCK[strength]) for key, strength in buffer.locks.items()]
-    wanted += [(oid, locking.UPDATE) for oid in transaction.catalog_changes]
-    wanted += [(oid, locking.KEY_SHARE) for oid in transaction.dependencies]
+    if transaction.catalog_changes:
+        wanted += ddl_locks(transaction)
+    wanted += [(oid, locking.KEY_SHARE) for oid in transaction.dependencies if oid >= 0]
     keeps = len(buffer.writes) + len(buffer.locks) <= LOCKS_MAX
     for ended in lock_manager.ended:  # Its client may have been told that it has ended, so it must not conflict.
         if any(lock_manager.has(key, ended) for key, _ in wanted):

@@ -18,8 +18,9 @@ on the newest committed data (`frontend.session.state.retry`).
 **Upgrades.** A transaction that already has a weaker lock on the key waits only for the other holders, because the
 waiters may be waiting for it. As in PostgreSQL, they queue behind it for a relation, but not for a row.
 
-**DDL.** A transaction that writes to a relation holds a shared lock on the relation's OID until it ends. DDL locks the
-OID exclusively, so it waits for those transactions, and later ones wait for the DDL.
+**Relations** have PostgreSQL's table-level modes (`frontend.transaction.lock_modes`). A statement that writes takes ROW
+EXCLUSIVE, which is in `shares`, on all relations that it uses. ACCESS EXCLUSIVE is in `held`, and the other modes are
+in `table_modes`. A request waits only for the holders and earlier requests that it conflicts with.
 
 Hot path: an uncontended lock is one store into `held`, which `Transaction.put` performs inline.
 """
@@ -32,6 +33,7 @@ from itertools import islice
 from typing import Protocol
 
 from frontend.errors import SqlError
+from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, CONFLICTS, ROW_EXCLUSIVE
 from journal.event import LockStrength, WriteKind
 from storage.encoding.keys import TEMPORARY_KEYS
 
@@ -76,7 +78,10 @@ class LockOwner(Protocol):
     """The parts of a transaction that the lock table uses."""
 
     locked_keys: list[LockKey]
-    """The keys that the transaction has locked, in order of acquisition. May contain duplicates."""
+    """The keys that the transaction has locked, in order of acquisition. May contain duplicates.
+
+    A lock in `table_modes` is listed as ~(OID * 16 + mode), so that ROLLBACK TO releases exactly the later modes.
+    """
     waiter: Waiter | None
     proposed: bool
 
@@ -136,10 +141,11 @@ class Waiter:
         self.wake = wake
         self.is_granted = self.is_deadlocked = self.is_upgrade = False
 
-    @property
-    def holds_up_queue(self) -> bool:
-        """Check whether the later waiters, other than upgrades, must wait for this one."""
-        return not self.is_upgrade or isinstance(self.key, int)
+    def waits_behind(self, earlier: Waiter) -> bool:
+        """Check whether this waiter must wait for one that is ahead of it in the queue."""
+        if self.is_upgrade:
+            return False
+        return earlier.strength in CONFLICTS[self.strength] if isinstance(self.key, int) else not earlier.is_upgrade
 
 
 class LockTable:
@@ -154,6 +160,7 @@ class LockTable:
             strength are in this table. It may suspend the caller, and raises `MustRetry` if it cannot.
         held: The exclusive holder of each key.
         shares: The shared holders of each key, with their strengths.
+        table_modes: The other locks on each relation, as an ordered set of (holder, mode).
         queues: The waiters for each key: first the upgrades and then the others, both in order of arrival.
         ended: Transactions that have ended, and whose many locks are still being released in steps.
         ask_node: Set only in a forked worker, whose lock table dates from the fork. Makes the node call `take` for the
@@ -165,12 +172,13 @@ class LockTable:
 
     __slots__ = (
         "ask_node", "deadlocks", "ended", "held", "is_partial", "is_remote", "leased_rows", "queues", "recall",
-        "round_trips_count", "shares", "waits_count",
+        "round_trips_count", "shares", "table_modes", "waits_count",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.held: dict[LockKey, LockOwner] = {}
         self.shares: dict[LockKey, dict[LockOwner, int]] = {}
+        self.table_modes: dict[LockKey, dict[tuple[LockOwner, int], None]] = {}
         self.queues: dict[LockKey, deque[Waiter]] = {}
         self.is_remote = self.is_partial = False
         self.leased_rows: tuple[bytes, ...] = ()
@@ -192,7 +200,12 @@ class LockTable:
             and (strength != KEY_SHARE or strength_of(holder, key) == UPDATE)
         ):
             found.append(holder)
-        if strength >= NO_KEY_UPDATE and (sharers := self.shares.get(key)):
+        if isinstance(key, int):
+            conflicts = CONFLICTS[strength]
+            others = [each for each, mode in self.table_modes.get(key, ()) if mode in conflicts]
+            others += self.shares.get(key, ()) if ROW_EXCLUSIVE in conflicts else ()
+            found += [each for each in others if each is not transaction]
+        elif strength >= NO_KEY_UPDATE and (sharers := self.shares.get(key)):
             found += [
                 each
                 for each, theirs in sharers.items()
@@ -224,9 +237,9 @@ class LockTable:
         if self.blockers(key, transaction, strength):
             return False
         queue = self.queues.get(key) if isinstance(key, int) else None
-        if queue is not None and not self.has(key, transaction):
+        if queue is not None and not self._is_upgrade(key, transaction, strength):
             for waiter in queue:
-                if waiter.strength + strength >= EXCLUDING_SUM:
+                if strength in CONFLICTS[waiter.strength]:
                     return False
         self._give(key, transaction, strength)
         return True
@@ -252,7 +265,7 @@ class LockTable:
 
         Hot path: every writing statement takes this lock on its tables and on the rows that its foreign keys reference.
         """
-        if key in self.held or key in self.queues:
+        if key in self.held or key in self.queues or key in self.table_modes:
             self.require(key, transaction, KEY_SHARE)
             return
         sharers = self.shares.get(key)
@@ -309,12 +322,33 @@ class LockTable:
 
     def has(self, key: LockKey, transaction: LockOwner) -> bool:
         """Check whether the transaction holds an exclusive or shared lock on `key`."""
-        return self.held.get(key) is transaction or transaction in self.shares.get(key, ())
+        return bool(self.modes_of(key, transaction))
+
+    def modes_of(self, key: LockKey, transaction: LockOwner) -> list[int]:
+        """Return the modes in which the transaction has locked a relation."""
+        modes = [mode for each, mode in self.table_modes.get(key, ()) if each is transaction]
+        if transaction in self.shares.get(key, ()):
+            modes.append(ROW_EXCLUSIVE)
+        return [*modes, ACCESS_EXCLUSIVE] if self.held.get(key) is transaction else modes
+
+    def _is_upgrade(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        """Check whether a request goes ahead of the queue, because the waiters may be waiting for its transaction."""
+        modes = self.modes_of(key, transaction)
+        if not modes or isinstance(key, bytes) or strength in modes:
+            return bool(modes)
+        return any(not CONFLICTS[each.strength].isdisjoint(modes) for each in self.queues[key])
 
     def _give(self, key: LockKey, transaction: LockOwner, strength: int) -> None:
         if strength == LOOK or self.held.get(key) is transaction:
             return
-        if strength >= NO_KEY_UPDATE:
+        if strength > UPDATE:
+            assert isinstance(key, int)
+            holders = self.table_modes.setdefault(key, {})
+            if (transaction, strength) in holders:
+                return
+            holders[transaction, strength] = None
+            key = ~(key * 16 + strength)
+        elif strength >= NO_KEY_UPDATE:
             self.held[key] = transaction
         else:
             sharers = self.shares.setdefault(key, {})
@@ -340,7 +374,7 @@ class LockTable:
             waiter.is_granted = True
             return waiter
         queue = self.queues.setdefault(busy.key, deque())
-        waiter.is_upgrade = self.has(busy.key, transaction)
+        waiter.is_upgrade = self._is_upgrade(busy.key, transaction, busy.strength)
         queue.insert(sum(each.is_upgrade for each in queue) if waiter.is_upgrade else len(queue), waiter)
         transaction.waiter = waiter
         self.waits_count += 1
@@ -363,27 +397,27 @@ class LockTable:
         """
         ahead = self.blockers(waiter.key, waiter.transaction, waiter.strength)
         queue = self.queues[waiter.key]
-        if not waiter.is_upgrade:
-            ahead += [each.transaction for each in islice(queue, start, queue.index(waiter)) if each.holds_up_queue]
-        return ahead
+        return ahead + [
+            each.transaction for each in islice(queue, start, queue.index(waiter)) if waiter.waits_behind(each)
+        ]
 
     def _is_deadlocked(self, start: LockOwner) -> bool:
         """Check whether `start` is on a cycle in the waits-for graph.
 
-        Each queue is traversed only once; otherwise long queues would take quadratic time.
+        Each queue is traversed only once for each strength; otherwise long queues would take quadratic time.
         """
-        if self.queues.keys().isdisjoint(start.locked_keys):
+        if not self.table_modes and self.queues.keys().isdisjoint(start.locked_keys):
             return False  # No transaction waits for `start`, which is last in the only queue that it is in.
         seen = {id(start)}
         todo = [start]
-        followed: dict[LockKey, int] = {}
+        followed: dict[tuple[LockKey, int], int] = {}
         while todo:
             waiter = todo.pop().waiter
             if waiter is None:
                 continue
-            done = followed.get(waiter.key, 0)
+            done = followed.get((waiter.key, waiter.strength), 0)
             if not waiter.is_upgrade:
-                followed[waiter.key] = max(done, self.queues[waiter.key].index(waiter))
+                followed[waiter.key, waiter.strength] = max(done, self.queues[waiter.key].index(waiter))
             for other in self.ahead_of(waiter, done):
                 if other is start:
                     return True
@@ -408,9 +442,19 @@ class LockTable:
                 del held[key]
             elif (sharers := shares.get(key)) is not None and sharers.pop(transaction, 0) and not sharers:
                 del shares[key]
+        if self.table_modes:
+            keys = [self._release_mode(key, transaction) if isinstance(key, int) and key < 0 else key for key in keys]
         if self.queues:
             for key in filter(self.queues.__contains__, keys):
                 self._advance(key)
+
+    def _release_mode(self, listed: int, transaction: LockOwner) -> int:
+        """Remove the lock that `locked_keys` lists under this number from `table_modes`, and return its OID."""
+        oid, mode = divmod(~listed, 16)
+        del self.table_modes[oid][transaction, mode]
+        if not self.table_modes[oid]:
+            del self.table_modes[oid]
+        return oid
 
     def drop(self, key: LockKey, transaction: LockOwner) -> None:
         """Release the exclusive lock on one key. The key harmlessly remains in the transaction's `locked_keys`."""
@@ -443,11 +487,14 @@ class LockTable:
     def _advance(self, key: LockKey) -> None:
         """Grant the lock on `key` to each waiter for which `ahead_of` is empty, in order."""
         queue, place = self.queues[key], 0
+        blocked: dict[int, Waiter] = {}  # The last of each strength stands for all.
         while place < len(queue):
             waiter = queue[place]
-            if place and not waiter.is_upgrade and queue[place - 1].holds_up_queue:
+            is_behind = any(map(waiter.waits_behind, blocked.values()))
+            if is_behind and isinstance(key, bytes):
                 return
-            if self.blockers(key, waiter.transaction, waiter.strength):
+            if is_behind or self.blockers(key, waiter.transaction, waiter.strength):
+                blocked[waiter.strength] = waiter
                 place += 1
                 continue
             del queue[place]

@@ -74,6 +74,11 @@ def build_chunks(
         yield from transaction.buffer.write_only.all_chunks()
 
 
+def _catalog_changes(transaction: Transaction) -> list[int]:
+    checks = transaction.schema_checks
+    return [*transaction.catalog_changes] if checks is None else checks.published(transaction.catalog_changes)
+
+
 def _proposal(transaction: Transaction, writes: list[tuple[bytes, bytes, int]], provenance: Provenance) -> Proposal:
     if transaction.serializable and read_set.is_large(transaction.reads.keys, transaction.reads.ranges):
         transaction.reads.coarsen()
@@ -85,6 +90,6 @@ def _proposal(transaction: Transaction, writes: list[tuple[bytes, bytes, int]], 
         transaction.reads.keys,
         transaction.reads.ranges,
         [*transaction.dependencies.items()],
-        [*transaction.catalog_changes],
+        _catalog_changes(transaction) if transaction.catalog_changes else [],
         provenance,
     )

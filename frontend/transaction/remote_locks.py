@@ -47,8 +47,8 @@ from storage.catalog.objects import is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.optimizations import ENABLED
 
-STRENGTH_MASK = 7
-PROBE, WRITTEN, LISTS_LOCKED, QUEUES, AWAITED = 8, 16, 32, 64, 128
+STRENGTH_MASK = 15
+PROBE, WRITTEN, LISTS_LOCKED, QUEUES, AWAITED = 16, 32, 64, 128, 256
 """Flags that a request adds to its lock strength.
 
 PROBE only checks for a conflict and takes no lock. WRITTEN says that the transaction has written the key; with PROBE,
@@ -163,7 +163,7 @@ class RemoteLocks(LockTable):
     def __init__(
         self, leases: HeldLeases, frontier: Frontier, owner: int, requester: Requester, node_locks: LockTable
     ) -> None:
-        self.held, self.shares, self.queues = {}, {}, {}
+        self.held, self.shares, self.table_modes, self.queues = {}, {}, {}, {}
         self.ended = set()
         self.ask_node = self.recall = None
         self.is_remote = self.is_partial = True
@@ -314,6 +314,8 @@ class RemoteLocks(LockTable):
 
     def _is_new(self, key: LockKey, transaction: LockOwner, request: int) -> bool:
         """Check whether the request could conflict with another transaction, given the locks already granted."""
+        if request & STRENGTH_MASK > UPDATE:
+            return key not in self.held and (transaction, request & STRENGTH_MASK) not in self.table_modes.get(key, ())
         if key in self._modes:
             return request & STRENGTH_MASK > self._modes[key] & STRENGTH_MASK
         return not 0 < request & STRENGTH_MASK <= self.shares.get(key, {}).get(transaction, 0)
@@ -522,5 +524,5 @@ def _conflict(refused: list[Request]) -> LockConflict:
     key, request = refused[0]
     conflict = LockConflict(key, request & STRENGTH_MASK)
     if len(refused) > FEW_REQUESTS:
-        conflict.then = [each for each in refused[1:] if each[1] <= UPDATE]
+        conflict.then = [each for each in refused[1:] if each[1] <= STRENGTH_MASK]
     return conflict

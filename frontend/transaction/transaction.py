@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import NamedTuple
 
 from frontend.errors import SqlError
 from frontend.transaction import locks as locking
@@ -25,6 +24,7 @@ from frontend.transaction.lock_requests import concurrent_update
 from frontend.transaction.locks import STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey, LockTable, Waiter
 from frontend.transaction.meter import UNMETERED, Meter
 from frontend.transaction.read_set import ReadSet
+from frontend.transaction.schema_checks import SchemaChecks
 from frontend.transaction.visibility import Reader, StatementView
 from frontend.transaction.write_buffer import Write, WriteBuffer
 from journal.adjudication.adjudicator import LOCK_OF_STRENGTH
@@ -41,18 +41,6 @@ _ROWS = bytes(2)
 """The index ID in row keys."""
 
 
-class TableLock(NamedTuple):
-    """A lock taken by LOCK TABLE, which keeps other transactions from writing to the table.
-
-    Attributes:
-        mode: The lock mode, as named in pg_locks.
-        rows: The (low, high) key range of the table's rows.
-    """
-
-    mode: str
-    rows: tuple[bytes, bytes]
-
-
 class Transaction(Reader):
     """A transaction's snapshot reads, buffered writes, and the conflict checks that COMMIT submits.
 
@@ -67,11 +55,11 @@ class Transaction(Reader):
         takes_locks: Whether the transaction takes locks and waits for those of others. True if it is READ
             COMMITTED and has a `lock_manager`.
         has_remote_locks: Whether it takes locks, and each statement must confirm them with another node.
-        dependencies: Maps the OID of every relation used to its version.
+        dependencies: Maps the OID of every relation used to its version, and negative IDs (`schema_checks`) to 0.
         catalog_changes: The OIDs of the objects that this transaction's DDL changes.
         lock_manager: The transaction's lock table, or None if there are no concurrent transactions.
         locked_keys, waiter: See `frontend.transaction.locks.LockOwner`.
-        table_locks: LOCK TABLE locks by table OID, or None if the transaction has never locked a table.
+        schema_checks: Table locks and the tables read. None under READ COMMITTED until DDL or LOCK TABLE.
         relied_on: The keys that the running statement has passed to `rely_on`, with their strengths, or None.
         results_sent: Whether the client has received rows of the running statement, which prevents a retry.
         tables_in_use: For each running statement that calls routines, the OIDs of the tables that it reads or writes.
@@ -82,8 +70,8 @@ class Transaction(Reader):
     __slots__ = (
         "_counts_before", "_get_stored", "assigned_id", "buffer", "catalog_changes", "dependencies",
         "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "next_row_id", "proposed", "read_only",
-        "reads", "relied_on", "results_sent", "row_ids", "stays_in_node", "table_locks", "tables_in_use", "takes_locks",
-        "waiter",
+        "reads", "relied_on", "results_sent", "row_ids", "schema_checks", "stays_in_node", "tables_in_use",
+        "takes_locks", "waiter",
     )  # fmt: skip
 
     is_strict = False
@@ -129,7 +117,7 @@ class Transaction(Reader):
         self.results_sent = self.stays_in_node = self.proposed = False
         self.buffer = WriteBuffer(bytes_max, overflow)
         self.reads = ReadSet()
-        self.table_locks: dict[int, TableLock] | None = None
+        self.schema_checks = None if is_read_committed else SchemaChecks()
         self.tables_in_use: tuple[frozenset[int], ...] = ()
         self.dependencies: dict[int, int] = {}
         self.catalog_changes: set[int] = set()
@@ -415,11 +403,6 @@ class Transaction(Reader):
         if lock_manager is None:
             return
         lock_manager.release(self, start)
-        if self.table_locks is not None:
-            for oid in [oid for oid in self.table_locks if lock_manager.held.get(oid) is not self]:
-                rows = self.table_locks.pop(oid).rows
-                if not self.serializable:  # Otherwise the range may have been merged with reads.
-                    self.reads.ranges.remove(rows)
         if self.takes_locks:
             for oid in [oid for oid in self.dependencies if not (is_temporary(oid) or lock_manager.has(oid, self))]:
                 del self.dependencies[oid]
@@ -443,18 +426,12 @@ class Transaction(Reader):
         """
         range_count, dependency_count = self._counts_before
         self.abandon_fragments()
-        if not (self.buffer.undo_statement() or self.buffer.write_only):
-            dependency_count = 0
         while len(self.dependencies) > dependency_count:
             self.dependencies.popitem()  # The retry may be planned for a newer version of the relation.
+        if not (self.buffer.undo_statement() or self.buffer.write_only):
+            self.dependencies = {check: 0 for check in self.dependencies if check < 0}
         if self.reads.ranges and not self.serializable:
             del self.reads.ranges[range_count:]  # Key ranges read by DDL
-            self.keep_locked_ranges()
-
-    def keep_locked_ranges(self) -> None:
-        """Restore the conflict checks of the table locks that are still held, after ranges have been discarded."""
-        ranges = self.reads.ranges
-        ranges += [lock.rows for lock in (self.table_locks or {}).values() if lock.rows not in ranges]
 
     def abandon_fragments(self) -> None:
         """Abort any fragments sent before COMMIT. The transaction's ID changes, so that later ones cannot join them."""
@@ -474,7 +451,7 @@ class Transaction(Reader):
         self.catalog_changes.clear()
         self.reads.keys.clear()
         self.reads.ranges.clear()
-        self.table_locks = None
+        self.schema_checks = None if self.is_read_committed else SchemaChecks()
         self.assigned_id = 0
         self.proposed = False
         self.snapshot = snapshot

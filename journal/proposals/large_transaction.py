@@ -188,13 +188,15 @@ class LargeTransaction:
     async def commit(self, header: Proposal) -> Verdict:
         """Submit the final proposal and return its verdict, which covers all fragments sent."""
         room = self._replica.entry_bytes_max - _HEADER_GROWTH_BYTES_MAX
-        if len(encode_proposal(header)) > room:
+        # A lock in the proposal of a bulk transaction would cover its whole relation, even a system relation.
+        is_bulk = self._keys_count + len(header.writes) + len(header.locks) > self._bulk_keys_max
+        if (is_bulk and any(key < FIRST_TABLE for key, _ in header.locks)) or len(encode_proposal(header)) > room:
             locks, header = header.locks, msgspec.structs.replace(header, locks=[])
             if len(encode_proposal(header)) > room:
                 reason = "the transaction's read set and dependencies do not fit into one journal entry"
                 self._refuse(Verdict(Outcome.TOO_LARGE, reason=reason))
             await self.add([], locks)
-        if self._system and self._keys_count > self._bulk_keys_max and self._refused is None:
+        if self._system and is_bulk and self._refused is None:
             await self._send(PackedWrites(encode_writes([]), 0, 0, self._system), [], is_last=True)
         await self._until_staged()
         if self._refused is not None:

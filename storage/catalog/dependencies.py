@@ -25,7 +25,7 @@ Value = TypeVar("Value")
 class CatalogDependencies:
     """The lookups that were made in a catalog, with their results. It does not keep the catalog alive."""
 
-    __slots__ = ("_holds_for", "_others", "by_name", "by_oid", "by_type", "is_everything")
+    __slots__ = ("_holds_for", "_others", "by_name", "by_oid", "by_type", "is_everything", "names")
 
     def __init__(self, catalog: Catalog) -> None:
         self._holds_for = catalog.database_oid, catalog.version
@@ -33,6 +33,7 @@ class CatalogDependencies:
         self.by_oid: dict[int, Any] = {}
         self.by_name: dict[tuple[int, str], Any] = {}
         self.by_type: dict[int, Any] = {}
+        self.names: set[tuple[str, ...]] = set()  # the dotted names that were looked up in a session's search path
         self.is_everything = False
 
     def hold(self, catalog: Catalog) -> bool:

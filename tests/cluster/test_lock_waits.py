@@ -12,6 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import psycopg
 import pytest
@@ -146,6 +147,29 @@ def test_a_locked_table_that_another_region_writes_to(here_and_there: tuple[Conn
     with pytest.raises(errors.SerializationFailure):
         here.execute("INSERT INTO t VALUES (5, %s)", (total,))
         here.execute("COMMIT")
+    here.execute("ROLLBACK")
+
+
+@pytest.mark.parametrize(
+    ("locking", "elsewhere", "conflicts"),
+    [
+        ("ALTER TABLE t ADD w int", "INSERT INTO t VALUES (2, 1)", False),
+        ("ALTER TABLE t ADD w int; SELECT v FROM t WHERE id = 2", "INSERT INTO t VALUES (2, 1)", True),
+        ("INSERT INTO ch SELECT id FROM t; TRUNCATE t", "INSERT INTO t VALUES (2, 1)", True),
+        ("LOCK t IN ACCESS SHARE MODE", "TRUNCATE t", True),
+        ("LOCK t IN ACCESS SHARE MODE", "CREATE INDEX ON t (v)", False),
+        ("LOCK t IN SHARE UPDATE EXCLUSIVE MODE", "CREATE INDEX ON t (v)", True),
+    ],
+)
+def test_a_lock_level_is_a_conflict_check_for_other_regions(
+    here_and_there: tuple[Connection, Connection], locking: str, elsewhere: str, conflicts: bool
+) -> None:
+    here, there = here_and_there
+    for sql in ["BEGIN", *locking.split(";")]:
+        here.execute(sql)
+    there.execute(elsewhere)
+    with pytest.raises(errors.SerializationFailure) if conflicts else nullcontext():
+        here.execute("INSERT INTO pa VALUES (5, 0); COMMIT")
     here.execute("ROLLBACK")
 
 

@@ -361,6 +361,16 @@ def test_an_inline_statement_waits_for_a_row_that_it_then_does_not_read(sessions
     assert waiting.result().rowcount == 0
 
 
+def test_a_writer_sees_the_holder_of_a_table_lock_that_ends_while_it_runs(sessions: Sessions) -> None:
+    sessions.manager.execute("BEGIN; LOCK t; UPDATE t SET v = 5")
+    sql = "INSERT INTO t SELECT 4, max(v) FROM t WHERE pg_sleep(0.1)::text = '' RETURNING v"
+    running = sessions.start(lambda: sessions.second.execute(sql).fetchall())
+    while not sessions.value("SELECT count(*) FROM pg_stat_activity WHERE query = %s", sql):
+        time.sleep(0.005)
+    sessions.manager.execute("COMMIT")
+    assert running.result() == [(5,)]
+
+
 def test_a_very_long_query_requests_no_lock(sessions: Sessions) -> None:
     """A refused request would run the query again, or the next one, after it has sent its rows."""
     sessions.third.execute("BEGIN; LOCK t")

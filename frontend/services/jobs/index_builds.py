@@ -52,8 +52,8 @@ from frontend.services.usage import Account, Usage
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.sql.ddl.table_parts import constraints, table_rewrite
 from frontend.sql.executor.prefetching import prefetch_keys
+from frontend.transaction.lock_modes import DDL_SHARE
 from frontend.transaction.locks import SHARE, LockConflict
-from frontend.transaction.locks import UPDATE as EXCLUSIVE
 from frontend.transaction.meter import Meter, MeteredScan
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.transaction import Transaction
@@ -483,7 +483,7 @@ class IndexBuilds:
         if job.is_over:
             return _abandon_index(draft, index, job)
         if job.is_pending:  # from this commit on every writer maintains the index
-            _locks_of(transaction).require(table.oid, transaction, EXCLUSIVE)
+            _locks_of(transaction).require(table.oid, transaction, DDL_SHARE)
             draft.hold(table)
             draft.put(msgspec.structs.replace(index, immediate=True))
             return msgspec.structs.replace(job, storage=table.storage, index_id=index.index_id, node=0)
@@ -559,7 +559,9 @@ class IndexBuilds:
             environment = _Environment(
                 reader, CatalogDraft(catalog, reader, self._identifiers), plain_context(catalog, table.owner)
             )
-            chunks = table_rewrite.validate_constraint(cast("DdlEnvironment", environment), table, constraint)
+            chunks = table_rewrite.validate_constraint(
+                cast("DdlEnvironment", environment), table, constraint, is_enforced=True
+            )
             work.validation = _Validation(versions, reader, enumerate(chunks, 1))
         deadline = self._node.monotonic() + PROGRESS_SECONDS
         for count, _ in work.validation.chunks:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
 from frontend.transaction.lock_leases import GRANT, RECALL, Leases, Request, Scope, scope_of
+from frontend.transaction.lock_modes import BLOCKS_WRITERS
 from frontend.transaction.locks import KEY_SHARE, LOOK, LockKey, LockOwner, LockTable, MustRetry
 from frontend.transaction.remote_locks import STRENGTH_MASK
 from frontend.transaction.transaction import Transaction
@@ -96,7 +97,8 @@ class LeaseTable:
     def _is_free(self, scope: Scope, owners: Collection[LockOwner]) -> bool:
         table = self._table
         if isinstance(scope, int):
-            return scope not in table.held and scope not in table.queues
+            modes = [mode for _, mode in table.table_modes.get(scope, ())]
+            return scope not in table.held and scope not in table.queues and BLOCKS_WRITERS.isdisjoint(modes)
         if scope in self._holders or len(table.held) + len(table.shares) > SEARCHED_MAX:
             return False
         users = [owner for key, owner in table.held.items() if scope_of(key) == scope]

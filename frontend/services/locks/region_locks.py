@@ -324,7 +324,9 @@ class RegionLocks:
             if request & QUEUES:
                 self._wait(peer, owner, message, reply)
             else:
-                locked = self._locked_like(key, owner, strength) if request & LISTS_LOCKED else []
+                locked = (
+                    self._locked_like(key, owner, strength) if request & LISTS_LOCKED and isinstance(key, bytes) else []
+                )
                 reply(Answer(self.frontier.snapshot, place, locked))
             return
         reply(Answer(self.frontier.snapshot, len(message.requests)))
@@ -349,10 +351,10 @@ class RegionLocks:
         except SqlError:
             reply(Answer(0, 0))
 
-    def _locked_like(self, key: LockKey, owner: RemoteOwner, strength: int) -> list[bytes]:
+    def _locked_like(self, key: bytes, owner: RemoteOwner, strength: int) -> list[bytes]:
         """Return rows of the same table as `key` that are locked too. SKIP LOCKED then need not ask for each."""
         table = self._table
-        prefix = key[:PREFIX_LENGTH] if isinstance(key, bytes) else b""
+        prefix = key[:PREFIX_LENGTH]
         rows = [each for each in islice(reversed(table.held), LISTED_MAX) if isinstance(each, bytes)]
         return [each for each in rows if each.startswith(prefix) and table.blockers(each, owner, strength)]
 

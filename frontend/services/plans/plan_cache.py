@@ -21,10 +21,13 @@ from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
 from frontend.sql.plan.value_identity import identity
 from frontend.sql.plan.walk import walk, walk_local
+from frontend.transaction.schema_checks import parts_id
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from frontend.wire.codec import messages
-from storage.catalog.objects import is_temporary
+from storage.catalog.dependencies import CatalogDependencies
+from storage.catalog.objects import Table, UserType, is_temporary
+from storage.catalog.partitions import references_to, with_descendants
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -34,7 +37,7 @@ if TYPE_CHECKING:
     from frontend.sql.compiler.plan import CompiledPlan
     from frontend.sql.parser.parameter_lists import ParameterLists
     from frontend.sql.plan.logical import BoundStatement, Column, Plan
-    from storage.catalog.dependencies import CatalogDependencies
+    from storage.catalog.catalog import Catalog
 
 PLANS_MAX = 2000
 PLAN_BYTES_MAX = 64 << 20
@@ -63,6 +66,22 @@ class Arguments(NamedTuple):
 NO_ARGUMENTS = Arguments()
 
 
+class Footprint(NamedTuple):
+    """What a plan uses, for `frontend.transaction.schema_checks`.
+
+    Attributes:
+        read: The storage IDs of the tables that it reads, other than to check their keys.
+        written: The OIDs of the tables whose rows it may write or lock, also through the actions of foreign keys.
+        names: The dotted names that it has resolved.
+        parts: Its dependencies on the partitions, children, labels and attributes of objects.
+    """
+
+    read: frozenset[int]
+    written: frozenset[int]
+    names: frozenset[tuple[str, ...]]
+    parts: dict[int, int]
+
+
 class PlannedStatement:
     """A query or DML statement that is ready to run.
 
@@ -88,9 +107,11 @@ class PlannedStatement:
         scope: The last scope (`SessionContext.scope`) for which the dependencies were found to hold.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
         lease_skips: Executions left before it is again tried inline under lock leases (`Runner.write_inline`).
+        footprint: The result of `find_footprint`, or None before the first call.
     """
 
     lease_skips = 0
+    footprint: Footprint | None = None
 
     def __init__(
         self,
@@ -132,6 +153,32 @@ class PlannedStatement:
             self.scope = scope
             return True
         return self.scope == scope
+
+    def find_footprint(self, catalog: Catalog) -> Footprint:
+        """Compute and keep the plan's footprint. The plan must be valid for `catalog`."""
+        used, read, written, changed = dict(self.relations), set[int](), set[int](), list[Table]()
+        parts: list[int] = []
+        for one in self.bound.required_privileges:
+            named = catalog.objects.get(one.relation.oid)
+            for table in with_descendants(catalog, named) if isinstance(named, Table) else ():
+                if table.oid in used or is_temporary(table.oid):
+                    if one.needed() != {"a"}:
+                        read.add(table.storage)
+                        parts.append(table.oid)
+                    if one.needed() != {"r"}:
+                        written.add(table.oid)
+                    if one.needed() & {"w", "d"}:
+                        changed.append(table)
+        for table in changed:  # The list grows.
+            for child, key in references_to(catalog, table):
+                if (key.on_delete + key.on_update).strip("ar"):
+                    changed += [each for each in with_descendants(catalog, child) if each not in changed]
+        written.update([table.oid for table in changed])
+        lookups = self.dependencies or CatalogDependencies(catalog)
+        parts += [oid for oid, item in lookups.by_oid.items() if isinstance(item, UserType)]
+        checks = {parts_id(oid): 0 for oid in parts}
+        self.footprint = Footprint(frozenset(read), frozenset(written), frozenset(lookups.names), checks)
+        return self.footprint
 
     def may_retry(self) -> bool:
         """Count an execution of a plan that was too slow for the fast path; return True to try that path again.

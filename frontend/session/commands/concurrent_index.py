@@ -18,7 +18,8 @@ from frontend.session.commands.lock_table import has_writers
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl.table_parts.index_jobs import defer
 from frontend.sql.parser import ast
-from frontend.transaction.locks import UPDATE, LockConflict
+from frontend.transaction.lock_modes import DDL_SHARE
+from frontend.transaction.locks import LockConflict
 from storage.catalog.objects import Index, Table
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) ->
 
     Return a list with its job, or an empty list if the statement was skipped.
     """
-    environment = SessionEnvironment(client, arguments)
+    environment = SessionEnvironment(client, arguments, locks_changes=False)
 
     def define() -> Generator[Signal, None, None]:
         environment.submitted.clear()
@@ -104,7 +105,7 @@ def _define(client: Client, node: Concurrent, environment: SessionEnvironment) -
 
 
 def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Signal, None, None]:
-    """Acquire the exclusive lock on the table's definition without stalling writers for long.
+    """Lock the table against writers without stalling them for long.
 
     An open transaction can hold the table for a long time, and new writers would queue behind this request. The request
     therefore stays queued only briefly, and is repeated with exponential backoff.
@@ -126,7 +127,7 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     is_granted = False
     try:
         while not is_granted:
-            waiter = row_locks.wait(LockConflict(oid, UPDATE), transaction, _nothing)
+            waiter = row_locks.wait(LockConflict(oid, DDL_SHARE), transaction, _nothing)
             try:
                 yield min(lock_wait.pause(), QUEUED_SECONDS)
             finally:

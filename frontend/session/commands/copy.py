@@ -31,6 +31,7 @@ from frontend.session.commands.results import end_retries
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
 from frontend.session.state.runner import Attempt, drain
+from frontend.session.state.table_locks import note_plan
 from frontend.settings import read_only
 from frontend.sql.binder.write_targets import as_written
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
@@ -40,6 +41,7 @@ from frontend.sql.compiler.plan import compile_new_row
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.ddl.arguments.utility_options import boolean_option
+from frontend.sql.ddl.lock_levels import concerns_writers
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.operators import run_to_end
 from frontend.sql.parser import ast
@@ -377,7 +379,10 @@ class _Inserter:
             raise SqlError(
                 "0A000", "COPY FROM not supported with row-level security", hint="Use INSERT statements instead."
             )
-        client.block.current().depend(planned.relations)
+        transaction = client.block.current()
+        if transaction.schema_checks is not None:
+            note_plan(client.context, transaction, planned)
+        transaction.depend(planned.relations)
         return planned
 
     def _row_inserter(self, planned: PlannedStatement) -> Callable[[Sequence[Any]], None]:
@@ -499,7 +504,7 @@ class _Inserter:
         """Raise 40001 if another region has changed a table. A retry has a newer snapshot, but keeps the plan."""
         transaction, objects = self._client.block.current(), self._client.context.catalog.objects
         for oid, _ in self._relations if objects is not self._objects else ():
-            if oid not in transaction.catalog_changes and objects.get(oid) != self._objects.get(oid):
+            if oid not in transaction.catalog_changes and concerns_writers(self._objects.get(oid), objects.get(oid)):
                 raise SqlError("40001", OC001, detail="A table has changed during COPY.")
         transaction.depend(self._relations)
 

@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -18,10 +18,11 @@ from frontend.modules import import_all
 from frontend.offload.tasks import TICK, Signal, is_sleep
 from frontend.services.index_derivation import derive_index
 from frontend.session.commands.transactions import require_outside_block
+from frontend.session.state.table_locks import checks_of, take_locks
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
-from frontend.sql.ddl import invariants
+from frontend.sql.ddl import invariants, lock_levels
 from frontend.sql.ddl.administration import schemas
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import EXECUTORS, Batch, DdlEnvironment, QueryRun, Steps, executes
@@ -32,7 +33,7 @@ from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
-from storage.catalog.objects import Schema, Table
+from storage.catalog.objects import Schema, Table, View
 from storage.catalog.partitions import all_parents, ancestors, has_columns_of, parents_of, partitions_of
 
 if TYPE_CHECKING:
@@ -49,9 +50,10 @@ if TYPE_CHECKING:
 class SessionEnvironment:
     """The session's implementation of `DdlEnvironment`."""
 
-    __slots__ = ("_arguments", "_client", "submitted")
+    __slots__ = ("_arguments", "_client", "locks_changes", "submitted")
 
-    def __init__(self, client: Client, arguments: Arguments) -> None:
+    def __init__(self, client: Client, arguments: Arguments, *, locks_changes: bool = True) -> None:
+        self.locks_changes = locks_changes
         self._client = client
         self._arguments = arguments
         self.submitted: list[Job] = []
@@ -80,6 +82,11 @@ class SessionEnvironment:
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
         return any(check.table.oid == table for check in pending_checks(self._client.block.constraints.pending))
+
+    def lock_tables(self, relations: Iterable[Table | View], mode: int) -> None:
+        """Lock relations until the transaction ends, or raise `LockConflict`."""
+        block = self._client.block
+        checks_of(block).add_locks(self.transaction, take_locks(block, relations, mode, is_ddl=True))
 
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction."""
@@ -171,7 +178,8 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
     ):
         detail = "Owners, privileges, roles or definitions have changed since the transaction's snapshot."
         raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
-    before, start = draft.catalog, len(draft.touched)
+    named = lock_levels.lock_named(environment, statement)
+    before, start, held_count = draft.catalog, len(draft.touched), len(draft.held)
     try:
         tag = yield from run(environment, statement)
         for oid in draft.touched[start:]:  # CASCADE may have dropped a column of a primary key.
@@ -182,8 +190,12 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         definitions.add_references(environment, before, touched)
         _require_complete(draft, touched)
         _require_matching_partitions(before, draft.catalog, touched)
+        if environment.locks_changes:
+            changed = {*draft.touched[start:], *draft.held[held_count:]}
+            lock_levels.lock_changed(environment, statement, before, changed, named)
     finally:
-        del draft.touched[start:]
+        del draft.touched[start:], draft.held[held_count:]
+        draft.scanned.clear()
     return tag
 
 
@@ -265,6 +277,7 @@ def execute_ddl(
     # The enclosing statement would go on with the catalog records that it has read before.
     if block.statement.refuses_ddl or is_checking_domain():
         raise unsupported("DDL in a function that a domain or another DDL statement calls")
+    checks_of(block)
     has_query = isinstance(statement, ast.CreateTable) and statement.query is not None
     block.statement.refuses_ddl = not (has_query or isinstance(statement, _RUN_QUERIES))
     steps = (_run_strictly if client.services.options.profile.is_strict else run_statement)(environment, statement)

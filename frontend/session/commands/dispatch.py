@@ -483,8 +483,8 @@ def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
     return CommandResult("LOCK TABLE")
 
 
-def _tables_to_lock(client: Client, node: ast.Lock) -> Generator[Signal, None, list[Table]]:
-    tables: dict[int, Table] = {}
+def _tables_to_lock(client: Client, node: ast.Lock) -> Generator[Signal, None, list[Table | View]]:
+    tables: dict[int, Table | View] = {}
     for count, target in enumerate(node.targets):
         if count:
             yield TICK
@@ -492,9 +492,9 @@ def _tables_to_lock(client: Client, node: ast.Lock) -> Generator[Signal, None, l
         require = partial(_require_lock, client, node.mode)
         require(relation)
         for table in lock_table.tables_of(client.context, relation, require):
-            is_only = target.only and table is relation and table.partition_key is None
-            reached = [table] if is_only else with_descendants(client.block.catalog, table)
-            tables.update((each.oid, each) for each in reached)
+            tables[table.oid] = table
+            if isinstance(table, Table) and not (target.only and table is relation and table.partition_key is None):
+                tables.update((each.oid, each) for each in with_descendants(client.block.catalog, table))
     return list(tables.values())
 
 

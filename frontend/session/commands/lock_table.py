@@ -1,15 +1,9 @@
 """LOCK TABLE, and its effect on other sessions until the transaction ends.
 
-    mode                       other LOCK TABLE         writers in this region  writers in other regions
-    ACCESS SHARE, ROW SHARE    –                        –                       –
-    ROW EXCLUSIVE              as for any writer        –                       –
-    SHARE UPDATE EXCLUSIVE     waits, in all regions    –                       –
-    SHARE and stronger         waits, in all regions    wait                    this transaction gets 40001
-
-Readers never wait, and see previously committed data. LOCK TABLE requests queue like advisory locks
-(`frontend.session.state.advisory_locks`), which go through the journal in a multi-node cluster. Writers in this
-region are blocked by a lock on the table's definition, as with DDL. Writers in other regions cannot be blocked, so
-COMMIT checks the table's whole key range for conflicts.
+In this region, the modes conflict with each other, with DDL and with writers (`frontend.transaction.lock_modes`).
+Readers take no locks, and see previously committed data. From SHARE UPDATE EXCLUSIVE on, requests also queue like
+advisory locks (`frontend.session.state.advisory_locks`), so that they wait for each other in all regions. Writers and
+DDL in other regions cannot be blocked, and make this transaction fail (`frontend.transaction.schema_checks`).
 """
 
 from __future__ import annotations
@@ -19,32 +13,23 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
+from frontend.session.state import table_locks
 from frontend.sql.plan.required_privileges import has_option
 from frontend.sql.system_catalog.relations import CLASS_OID
-from frontend.transaction.lock_requests import record_table_lock
-from frontend.transaction.locks import UPDATE
-from frontend.transaction.transaction import TableLock, Transaction
+from frontend.transaction.lock_modes import ACCESS_SHARE, BLOCKS_ALL_DDL, DDL_SHARE, MODE_OF_KEYWORDS, ROW_SHARE, SHARE
+from frontend.transaction.transaction import Transaction
 from storage.catalog.objects import Table, View, is_temporary
-from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.session.state.client import Client
     from storage.catalog.objects import CatalogObject, Relation
 
-_NOTHING = ("access share", "row share")
 
-_MODE_NAMES = {
-    "share": "ShareLock",
-    "share row exclusive": "ShareRowExclusiveLock",
-    "exclusive": "ExclusiveLock",
-    "access exclusive": "AccessExclusiveLock",
-}
-"""The pg_locks names of the modes that block writers."""
-
-
-def tables_of(context: Context, relation: Relation, require: Callable[[Relation, int | None], None]) -> list[Table]:
-    """Return the tables to lock for a relation: the table itself, or all tables that a view reads.
+def tables_of(
+    context: Context, relation: Relation, require: Callable[[Relation, int | None], None]
+) -> list[Table | View]:
+    """Return what to lock for a relation: itself, and all tables and views that a view reads.
 
     Cycles among views are tolerated, since they are an error only when queried.
 
@@ -73,7 +58,7 @@ def tables_of(context: Context, relation: Relation, require: Callable[[Relation,
                 for item in relations:
                     require(item, None if has_option(each, "security_invoker") else each.owner)
                 todo += reversed(relations)
-        return [context.catalog.table(each.oid) for each in found.values() if isinstance(each, Table)]
+        return [each for each in map(context.catalog.objects.get, found) if isinstance(each, Table | View)]
     if not isinstance(relation, Table):
         kind = type(relation).__name__.lower()
         detail = f"This operation is not supported for {'indexes' if kind == 'index' else kind + 's'}."
@@ -82,9 +67,9 @@ def tables_of(context: Context, relation: Relation, require: Callable[[Relation,
 
 
 def lock_tables(
-    client: Client, tables: Sequence[Table], mode: str, *, waits: bool, is_first: bool
+    client: Client, tables: Sequence[Table | View], keywords: str, *, waits: bool, is_first: bool
 ) -> Generator[Signal, None, None]:
-    """Lock tables in `mode` until the transaction ends.
+    """Lock tables in the mode with these `keywords` until the transaction ends.
 
     Args:
         waits: False for NOWAIT.
@@ -93,68 +78,37 @@ def lock_tables(
     Raises:
         SqlError: 55P03 if a lock is not available; 40P01 on deadlock; 40001 on a conflict with another region.
     """
-    block = client.block
+    block, mode = client.block, MODE_OF_KEYWORDS[keywords]
     transaction = block.current()
-    tables = [each for each in tables if not is_temporary(each.oid)]
-    if mode in _NOTHING or not tables:
-        return
-    if mode == "row exclusive":
-        yield from client.runner.execute(lambda: _write_later(client, tables))
-        return
-    excludes_writers = mode in _MODE_NAMES
-    if excludes_writers:
-        if not waits:
-            for table in tables:
-                if has_writers(transaction, table.oid):
-                    raise _not_available(table)
-        yield from client.runner.execute(lambda: _keep_writers_off(client, tables))
-    for table in tables:
-        taking = client.locks.take((CLASS_OID, table.oid, 0), is_shared=False, in_transaction=True, waits=waits)
-        if not (yield from taking):
-            raise _not_available(table)
+    oids = [each.oid for each in tables if not is_temporary(each.oid)]
+
+    def current() -> list[Table | View]:  # A previous lock holder may have altered or dropped them.
+        return [each for each in map(block.catalog.objects.get, oids) if isinstance(each, Table | View)]
+
+    def take() -> Generator[Signal, None, None]:
+        yield TICK
+        table_locks.take_locks(block, current(), mode, is_ddl=False, waits=waits)
+
+    yield from client.runner.execute(take)
+    for table in current() if mode in BLOCKS_ALL_DDL else ():
+        key = CLASS_OID, table.oid, 0
+        if not (yield from client.locks.take(key, is_shared=mode == SHARE, in_transaction=True, waits=waits)):
+            raise table_locks.not_available(table.name)
     # Advance the snapshot, so that this transaction sees what the previous lock holder committed.
     if is_first:
         block.reset_snapshot()
     else:
         block.advance_snapshot()
-    tables = _as_they_are_now(client, tables)
-    if excludes_writers:
-        for table in tables:
-            low = keys.prefix(table.storage, 0)
-            transaction.depend(((table.oid, table.version),))
-            record_table_lock(transaction, table.oid, TableLock(_MODE_NAMES[mode], (low, keys.successor(low))))
+    is_fixed = mode not in (ACCESS_SHARE, ROW_SHARE) and not transaction.is_read_committed
+    if is_fixed and any(each.oid not in block.authority.objects for each in current()):  # Another may have its name.
+        raise SqlError("40001", "could not serialize access due to a concurrent schema change")
+    checks, locks = table_locks.checks_of(block), table_locks.take_locks(block, current(), mode, is_ddl=False)
+    checks.read.update([lock.storage for lock in locks if lock.storage])  # The client has asked to exclude writers.
+    checks.add_locks(transaction, locks)
+    if transaction.must_propose and not transaction.read_only:
+        table_locks.announce_locks(transaction)
 
 
 def has_writers(transaction: Transaction, oid: int) -> bool:
-    """Check whether another open transaction in this region writes to the table with this OID, or has locked it."""
-    return transaction.lock_manager is not None and transaction.lock_manager.is_blocked(oid, transaction, UPDATE)
-
-
-def _write_later(client: Client, tables: Sequence[Table]) -> Generator[Signal, None, None]:
-    yield TICK
-    now = _as_they_are_now(client, tables)
-    client.block.current().depend(tuple([(table.oid, table.version) for table in now]))
-
-
-def _keep_writers_off(client: Client, tables: Sequence[Table]) -> Generator[Signal, None, None]:
-    yield TICK
-    transaction = client.block.current()
-    if transaction.lock_manager is not None:  # an AS OF transaction has none
-        for table in tables:
-            transaction.lock_manager.require(table.oid, transaction, UPDATE)
-
-
-def _as_they_are_now(client: Client, tables: Sequence[Table]) -> list[Table]:
-    """Reload the tables, which a previous lock holder may have altered or dropped.
-
-    Raise 40001 if a fixed snapshot still has a dropped one, because its name may now belong to another table.
-    """
-    block = client.block
-    found = [now for table in tables if isinstance(now := block.catalog.objects.get(table.oid), Table)]
-    if not block.current().is_read_committed and any(each.oid not in block.authority.objects for each in found):
-        raise SqlError("40001", "could not serialize access due to a concurrent schema change")
-    return found
-
-
-def _not_available(table: Table) -> SqlError:
-    return SqlError("55P03", f'could not obtain lock on relation "{table.name}"')
+    """Check whether another open transaction in this region writes to the table with this OID, or blocks its DDL."""
+    return transaction.lock_manager is not None and transaction.lock_manager.is_blocked(oid, transaction, DDL_SHARE)

@@ -76,7 +76,7 @@ class PreparedBatch:
 
     __slots__ = (
         "authority", "catalog", "counts_rows", "described", "encode", "formats", "has_side_effects", "head_bytes",
-        "is_short", "node", "planned", "prepared", "read", "relations", "run", "settings_version", "tags",
+        "is_short", "node", "planned", "prepared", "read", "run", "settings_version", "tags",
         "timings", "was_long",
     )  # fmt: skip
 
@@ -95,7 +95,6 @@ class PreparedBatch:
         self.settings_version = -1
         self.described = messages.BIND_COMPLETE + messages.NO_DATA
         self.encode: RowEncoder | None = None
-        self.relations: tuple[tuple[int, int], ...] = ()
         self.has_side_effects = self.is_short = self.was_long = False
         self.counts_rows = False
         self.timings: StatementTimings | None = None
@@ -112,7 +111,6 @@ class PreparedBatch:
         self.described = messages.BIND_COMPLETE + planned.description(formats)
         self.is_short = not planned.compiled.inline
         self.run = partial(client.runner.run_short, planned) if self.is_short else planned.compiled.run_inline
-        self.relations = planned.relations
         self.has_side_effects = planned.has_side_effects
         self.tags = command_tags(planned.tag)
         self.counts_rows = planned.tag == "SELECT"

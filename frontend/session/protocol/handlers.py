@@ -58,6 +58,7 @@ from frontend.session.state.prepared import (
 )
 from frontend.session.state.replies import command_complete
 from frontend.session.state.runner import MustWait, TimeSliceExceeded, drain
+from frontend.session.state.table_locks import note_plan
 from frontend.session.system.information import SessionInformation
 from frontend.settings.settings import IDENTITY, OF_CONNECTION, STANDARD_STRINGS, TRACK_STATEMENTS, definitions
 from frontend.sql.parser import ast
@@ -895,8 +896,8 @@ class Session(Client):
                 state.parameters = values
                 state.processed = 0
             if not batch.has_side_effects:
-                if in_block and not transaction.is_read_committed:
-                    transaction.depend(batch.relations)
+                if in_block and transaction.schema_checks is not None:
+                    note_plan(self.context, transaction, batch.planned)
                 rows = batch.run(state)
             elif batch.is_short:
                 block.statement.begin()

@@ -15,6 +15,8 @@ from random import random
 from time import monotonic
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from frontend.errors import SqlError
 from frontend.session.state.clock import postgres_now
 from frontend.settings.read_only import refused
@@ -218,11 +220,14 @@ class SessionCommit:
         transaction = block.transaction
         txid = transaction.assigned_id if transaction is not None else 0
         writes, began = (transaction.writes, transaction.snapshot) if transaction is not None else ({}, 0)
+        for lock in transaction.schema_checks.locks if transaction is not None and transaction.schema_checks else ():
+            if lock.dependency == verdict.relation:
+                verdict = replace(verdict, relation=lock.oid)
         lost = None
         if verdict.outcome == Outcome.CONFLICT:
             lost = resolve_conflict_key(verdict.key, catalog, view.store, view.snapshot, writes, began)
         if verdict.outcome in (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT):
-            relation = lost.table.oid if lost is not None and lost.table is not None else verdict.relation
+            relation = lost.table.oid if lost is not None and lost.table is not None else max(verdict.relation, 0)
             isolation = self._settings.get("transaction_isolation") or ""
             seen = postgres_now(), view.snapshot
             conflict = Conflict(

@@ -38,6 +38,7 @@ from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.sql.system_catalog.text_search import configuration_setting
 from frontend.transaction.locks import MustRetry
+from frontend.transaction.schema_checks import DEPENDENCIES_MAX, check_id, name_checks
 from frontend.wire.codec import messages
 from storage import waiting
 from storage.catalog.objects import Role
@@ -76,7 +77,7 @@ class SessionContext:
     """
 
     __slots__ = (
-        "_acting_role", "_path", "_path_key", "_principal", "_scope", "_scope_key", "block", "connection",
+        "_acting_role", "_listed", "_path", "_path_key", "_principal", "_scope", "_scope_key", "block", "connection",
         "firing", "is_read_only_session", "is_restricted", "known_scope", "login_role_oid", "notices", "plan_scope",
         "random", "role_oid", "routines", "sequence_functions", "sequences", "services", "session_role_oid", "settings",
         "statement_us", "system", "transaction_us", "tries_changes", "undone_oids",
@@ -107,6 +108,7 @@ class SessionContext:
         self.statement_us = 0
         self.transaction_us = 0
         self._path: tuple[str, ...] = ()
+        self._listed: tuple[str, ...] = ()  # the path's schemas, including those that do not exist
         self._path_key: object = None
         self._acting_role = 0
         self._principal: Principal | None = None
@@ -371,12 +373,14 @@ class SessionContext:
         The temporary schema and pg_catalog come first unless the path lists them.
         """
         names: list[str] = []
+        listed: list[str] = []
         for part in split_identifiers(self.settings.get("search_path") or "") or ():
             name = self.role_name(self.role_oid) if part == "$user" else part
             if name == "pg_temp" and catalog.temporary_schema is not None:
                 name = catalog.temporary_schema.name
             if name is None or name in names:
                 continue
+            listed.append(name)
             schema = catalog.schema(name)
             oid = SYSTEM_SCHEMAS.get(name) if schema is None else schema.oid
             if oid is not None and "U" in principal.schema_privileges(oid):
@@ -386,7 +390,7 @@ class SessionContext:
         if catalog.temporary_schema is not None and catalog.temporary_schema.name not in names:
             names.insert(0, catalog.temporary_schema.name)
         path = SearchPath(names)
-        path.require_schema = principal.require_schema
+        path.require_schema, path.depend_on, self._listed = principal.require_schema, self.depend_on_names, (*listed,)
         if catalog is not principal.catalog:
             path.require_current = self._require_current
         return path
@@ -404,6 +408,15 @@ class SessionContext:
         path = tuple(self._resolve_path(now, self.principal))
         if found != meaning_of(now, path, names) or is_redefined(then, now, found):
             self.refuse_snapshot(f'A function uses "{".".join(names)}", which has changed since the snapshot.')
+
+    def depend_on_names(self, names: frozenset[tuple[str, ...]]) -> None:
+        """Make a transaction with a fixed snapshot conflict with DDL that gives these dotted names another meaning."""
+        transaction, database = self.block.transaction, self.block.newest.catalog.database_oid
+        if transaction is not None and not transaction.is_read_committed:
+            if len(transaction.dependencies) + len(names) * len(self._listed) < DEPENDENCIES_MAX:
+                transaction.dependencies.update(name_checks(database, self._listed, names))
+            else:
+                transaction.dependencies[check_id(database)] = 0
 
     def refuse_snapshot(self, detail: str) -> NoReturn:
         """Raise `MustRetry` under READ COMMITTED, 42501 under AS OF, and otherwise 40001."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
+from frontend.session.state.table_locks import has_missed_lock_holder
 from frontend.transaction.lock_requests import (
     blocking_lock_for,
     check_relied_on,
@@ -154,12 +155,15 @@ class StatementRetry:
         block = self._block
         may_retry = transaction.takes_locks and not transaction.results_sent  # otherwise COMMIT decides
         has_written = may_retry and transaction.buffer.has_written
-        for oid in sorted(transaction.catalog_changes) if has_written else ():
+        checks = transaction.schema_checks
+        for oid in checks.without_ddl_lock(transaction.catalog_changes) if has_written and checks is not None else ():
             if oid in block.snapshot_catalog.objects and not is_temporary(oid):
                 row_locks.require(oid, transaction, UPDATE)
         if row_locks.is_remote:
             row_locks.confirm(transaction)
             if may_retry and block.must_plan_again and self._has_changed_relations(transaction):
+                return True
+            if may_retry and transaction.snapshot != block.newest_snapshot and has_missed_lock_holder(block):
                 return True
         if not has_written or transaction.snapshot == block.newest_snapshot:
             return False

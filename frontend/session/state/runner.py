@@ -30,6 +30,7 @@ from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import PARK, TICK
 from frontend.session.state.retry import is_region_conflict
+from frontend.session.state.table_locks import note_plan
 from frontend.sql.compiler.triggers import NO_ACTION, Event
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
@@ -303,8 +304,9 @@ class Runner:
             self._require_compatible(planned, transaction)
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
-        # Under READ COMMITTED, a relation that was only read may change.
-        if planned.writes or not transaction.is_read_committed:
+        if transaction.schema_checks is not None:
+            note_plan(self._context, transaction, planned)
+        if planned.writes:  # Under READ COMMITTED, a relation that was only read may change.
             transaction.depend(planned.relations)
         if optimizations.check_plans and planned.writes:
             _check_current(planned, self._block.catalog)
@@ -318,6 +320,7 @@ class Runner:
             refuses_writes |= draft.is_indexing
             if self._block.statement.refuses_ddl:
                 _require_whole_partitions(planned, draft)
+                _require_unscanned(planned, draft)
         if refuses_writes and planned.bound.writes and self._context.routines.depth:
             raise unsupported("a write by a function that an index or a constraint calls")
 
@@ -371,8 +374,8 @@ class Runner:
         if planned.has_side_effects:
             block.statement.begin()
             return self.write_inline(planned, state)
-        if not transaction.is_read_committed:
-            transaction.depend(planned.relations)
+        if transaction.schema_checks is not None:
+            note_plan(self._context, transaction, planned)
         return planned.compiled.run_inline(state)
 
     def write_inline(self, planned: PlannedStatement, state: ExecutionState) -> Any:
@@ -394,6 +397,8 @@ class Runner:
             return self._write_under_leases(planned, state)
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
+        if transaction.schema_checks is not None:
+            note_plan(self._context, transaction, planned)
         transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
 
@@ -405,7 +410,7 @@ class Runner:
         transaction, locks = state.transaction, state.transaction.lock_manager
         assert isinstance(locks, RemoteLocks)
         is_repeatable = not (planned.bound.volatile or planned.bound.calls_routines)
-        if not (is_repeatable and locks.has_leases) or transaction.read_only or transaction.is_strict:
+        if not (is_repeatable and locks.has_leases) or transaction.read_only or transaction.schema_checks is not None:
             raise MustWait
         if planned.lease_skips:
             planned.lease_skips -= 1
@@ -477,6 +482,8 @@ class Runner:
         meter = transaction.meter
         read, written = meter.read, meter.written
         try:
+            if transaction.schema_checks is not None:
+                note_plan(self._context, transaction, planned)
             transaction.depend(planned.relations)
             return self.run_short(planned, state)
         except (LockConflict, TimeSliceExceeded):
@@ -529,6 +536,13 @@ def _require_whole_partitions(planned: PlannedStatement, draft: CatalogDraft) ->
         below = with_descendants(catalog, table) if isinstance(table, Table) and table.children else []
         if not all(has_columns_of(child, below[0]) for child in below):
             raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing its child tables')
+
+
+def _require_unscanned(planned: PlannedStatement, draft: CatalogDraft) -> None:
+    """Raise 0A000 if DDL would miss or lose the writes of a statement inside it."""
+    for oid in draft.scanned & (planned.footprint or planned.find_footprint(draft.catalog)).written:
+        name = draft.catalog.table(oid).name
+        raise unsupported(f'a write by a function to "{name}" while DDL validates or rewrites that table')
 
 
 def _require_writable(planned: PlannedStatement, transaction: Transaction) -> None:

@@ -29,6 +29,7 @@ class Savepoint(NamedTuple):
         draft: Mark in the catalog draft, or None if the transaction had not changed the schema.
         deferred_count: Number of deferred constraint checks.
         lock_count: Number of locks that the transaction held.
+        table_lock_count: Number of those of its `schema_checks`.
         snapshot: Its snapshot, which is not restored, or the newest one if it had none.
         participants: One mark per `Participant`.
         ranges: Key ranges that DDL had read. None under SERIALIZABLE, where all reads count until the transaction ends.
@@ -42,6 +43,7 @@ class Savepoint(NamedTuple):
     constraints_deferred: dict[int | None, bool]
     deferred_count: int
     lock_count: int
+    table_lock_count: int
     snapshot: int
     participants: tuple[int, ...]
     ranges: tuple[tuple[bytes, bytes], ...] | None
@@ -74,7 +76,8 @@ class Savepoints:
         others = self._participants.mark(), None if self._modes.serializable else ranges
         block.is_used = True
         settings, read_only = self._settings.mark(), self._modes.read_only
-        self.stack.append(Savepoint(name, writes, settings, draft, read_only, *deferred, lock_count, snapshot, *others))
+        locks = lock_count, 0 if transaction is None else len(transaction.schema_checks or ())
+        self.stack.append(Savepoint(name, writes, settings, draft, read_only, *deferred, *locks, snapshot, *others))
 
     def release(self, name: str, *, ends_read_only: bool = True) -> int:
         """Release a savepoint and all later ones; return the number left. Raise 3B001 if it does not exist."""
@@ -119,7 +122,8 @@ class Savepoints:
             self._release_locks(savepoint.lock_count)
             if savepoint.ranges is not None:
                 transaction.reads.ranges[:] = savepoint.ranges
-                transaction.keep_locked_ranges()
+            if transaction.schema_checks:
+                transaction.schema_checks.roll_back(transaction, savepoint.table_lock_count)
         self._constraints.modes = savepoint.constraints_deferred
         del self._constraints.pending[savepoint.deferred_count :]
         self._participants.roll_back(savepoint.participants)

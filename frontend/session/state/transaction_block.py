@@ -307,7 +307,7 @@ class TransactionBlock:
         assert transaction is not None
         buffer = transaction.buffer
         if not (
-            buffer.writes or buffer.locks or buffer.write_only or transaction.assigned_id or transaction.table_locks
+            buffer.writes or buffer.locks or buffer.write_only or transaction.assigned_id or transaction.schema_checks
         ):
             return None
         return self._services.backend.journal.predict_conflict(
@@ -318,6 +318,13 @@ class TransactionBlock:
             transaction.reads.ranges,
             transaction.dependencies,
         )
+
+    def has_missed(
+        self, locks: dict[bytes, int], ranges: list[tuple[bytes, bytes]], dependencies: dict[int, int]
+    ) -> bool:
+        """Check whether a commit after the outermost statement's snapshot fails one of these conflict checks."""
+        snapshot = self.suspended[0][1] if self.suspended else self.current().snapshot
+        return self._services.backend.journal.predict_conflict(0, snapshot, {}, locks, ranges, dependencies) is not None
 
     def confirm_new_locks(self, start: int) -> None:
         """Confirm the locks after the first `start`, for work that cannot be retried later. Call this in a task.

@@ -13,13 +13,13 @@ from frontend.evaluation.system_information import LockRow
 from frontend.session.state.advisory_locks import lock_rows as advisory_rows
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.region_requests import ask_region
-from frontend.transaction.locks import UPDATE, LockOwner
+from frontend.transaction.lock_modes import PG_LOCKS_NAMES, ROW_EXCLUSIVE
+from frontend.transaction.locks import LockOwner
 from journal.remote.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
 
-_WRITES, _DEFINES = "RowExclusiveLock", "AccessExclusiveLock"
 _OID_MAX = _XID_MASK = 0xFFFFFFFF
 _LOCK_ROWS = Kind[int, list[LockRow]]("pg_locks")
 _BLOCKING = Kind[int, list[int]]("pg_blocking_pids")
@@ -43,7 +43,12 @@ def lock_rows(client: Client) -> list[LockRow]:
     """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
     others = ask_region(client, _LOCK_ROWS, 0)
     services = client.services
-    return [*advisory_rows(services.locks), *_node_rows(services), *[row for rows in others.values() for row in rows]]
+    found = [*_node_rows(services), *[row for rows in others.values() for row in rows]]
+    # LOCK TABLE also has a place in a queue of the cluster, which is all that other regions see of it.
+    shown = {(row.process_id, row.relation) for row in found if row.relation}
+    return [
+        row for row in advisory_rows(services.locks) if not (row.granted and (row.process_id, row.relation) in shown)
+    ] + found
 
 
 def blocking(client: Client, process_id: int) -> list[int]:
@@ -94,18 +99,18 @@ def _node_rows(services: Services) -> Iterator[LockRow]:
         transaction = client.block.transaction
         if transaction is None or transaction.lock_manager is None:
             continue
-        for key in dict.fromkeys(transaction.locked_keys):
+        table = transaction.lock_manager
+        for key in dict.fromkeys([*transaction.locked_keys, *table.table_modes]):
             if isinstance(key, int) and key <= _OID_MAX:  # other keys are not relation OIDs
-                lock = transaction.table_locks.get(key) if transaction.table_locks else None
-                mode = _DEFINES if transaction.lock_manager.held.get(key) is transaction else _WRITES
-                yield _relation(key, sessions[transaction], lock.mode if lock is not None else mode, is_granted=True)
+                for mode in table.modes_of(key, transaction):
+                    yield _relation(key, sessions[transaction], PG_LOCKS_NAMES[mode], is_granted=True)
     waited_for: dict[LockOwner, None] = {}
     for owner, session in sessions.items():
         waiter = owner.waiter
         if waiter is None:
             continue
         if isinstance(waiter.key, int):
-            yield _relation(waiter.key, session, _DEFINES if waiter.strength == UPDATE else _WRITES, is_granted=False)
+            yield _relation(waiter.key, session, PG_LOCKS_NAMES[waiter.strength or ROW_EXCLUSIVE], is_granted=False)
             continue
         for holder in services.row_locks.blockers(waiter.key, owner, waiter.strength):
             if holder in sessions:

@@ -42,7 +42,8 @@ creation order).
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import NamedTuple
 
 import msgspec
@@ -50,6 +51,7 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl.format_gate import require_readable
 from frontend.transaction.locks import MustRetry
+from frontend.transaction.schema_checks import check_id, parts_id
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import KEY_SHARE, Transaction
 from frontend.transaction.visibility import Reader
@@ -69,11 +71,13 @@ from storage.catalog.objects import (
     CatalogObject,
     CompositeType,
     Database,
+    EnumType,
     Extension,
     Index,
     InstalledType,
     Publication,
     Role,
+    Routine,
     Schema,
     SchemaMember,
     Table,
@@ -347,12 +351,13 @@ class CatalogDraft:
             passed to the constructor.
         is_indexing: DDL is computing index entries for existing rows, and would miss the writes of a routine.
         touched: The OIDs of the objects that the running DDL statements have changed, in order.
+        held, scanned: Those that they have passed to `hold`, and those of the tables whose rows they have read.
         new_oids: The OIDs that the transaction has allocated and not rolled back, except temporary ones.
     """
 
     __slots__ = (
         "_allocator", "_base", "_bytes", "_node_formats", "_over", "_record_bytes", "_transaction", "catalog",
-        "is_indexing", "new_oids", "touched",
+        "held", "is_indexing", "new_oids", "scanned", "touched",
     )  # fmt: skip
 
     def __init__(
@@ -372,6 +377,8 @@ class CatalogDraft:
         self.is_indexing = False
         self._record_bytes: dict[int, int] = {}
         self.touched: list[int] = []
+        self.held: list[int] = []
+        self.scanned: set[int] = set()
         self.new_oids: list[int] = []
 
     def over(self, newest: Catalog) -> Catalog:
@@ -426,6 +433,15 @@ class CatalogDraft:
                     )
                     raise SqlError("55006", message, hint="Call the function in a separate statement.")
 
+    @contextmanager
+    def showing(self, earlier: Catalog) -> Iterator[None]:
+        """Let the routines that run in the block see an earlier `catalog` of this statement. They cannot run DDL."""
+        current, self.catalog = self.catalog, earlier
+        try:
+            yield
+        finally:
+            self.catalog = current
+
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""
         return CatalogDraft(catalog, self._transaction, self._allocator, self._node_formats)
@@ -469,6 +485,7 @@ class CatalogDraft:
 
     def hold(self, item: CatalogObject) -> None:
         """Write an object unchanged, so that concurrent DDL on it waits or conflicts as if it had changed."""
+        self.held.append(item.oid)
         if not is_temporary(item.oid) and item.oid not in self._transaction.catalog_changes:
             require_readable(item, self._base, self._node_formats)
             self._transaction.catalog_changes.add(item.oid)
@@ -504,6 +521,8 @@ class CatalogDraft:
             if own is not None and item is not None and _mentions(item, before, f"{own.name}."):
                 raise unsupported(f'a dependency of permanent object "{item.name}" on a temporary object')
             old_names, new_names = _names_of(old), _names_of(item)
+            if transaction.schema_checks is not None:
+                transaction.schema_checks.changed.update(self._changed_meanings(old, item))
             for name in old_names.keys() - new_names.keys():
                 transaction.put(name, b"", UNIQUE_DELETE)
             if item is None:
@@ -523,6 +542,32 @@ class CatalogDraft:
         if changed:
             self.catalog = before.replace(changed, next(own_versions))
         self.touched += changed
+
+    def _changed_meanings(self, old: CatalogObject | None, new: CatalogObject | None) -> Iterator[int]:
+        """Yield the IDs that plans depend on if this change makes their names mean something else."""
+        database = self._base.database_oid
+        for name in self._dotted_names(old) ^ self._dotted_names(new):
+            yield from (check_id(database), check_id(database, *name))
+        match old, new:
+            case Table(), Table() if (old.partitions, old.children) != (new.partitions, new.children):
+                yield parts_id(old.oid)
+            case EnumType(), EnumType() if not {*old.labels} <= {*new.labels}:
+                yield parts_id(old.oid)
+            case CompositeType(), CompositeType() if old.attributes != new.attributes:
+                yield parts_id(old.oid)
+
+    def _dotted_names(self, item: CatalogObject | None) -> set[tuple[str, ...]]:
+        """Return the names by which other transactions can find an object. A new or renamed schema covers its own."""
+        if isinstance(item, Schema):
+            return {(item.name,)}
+        schema = self._base.objects.get(getattr(item, "schema", 0))
+        if item is None or schema is None or isinstance(item, Index | Routine):  # Calls find the current routines.
+            return set()
+        return {(schema.name, each.name) for each in (item.types if isinstance(item, Extension) else [item])}
+
+    def committed(self, oid: int) -> CatalogObject | None:
+        """Return an object without this transaction's changes, or None if the transaction has created it."""
+        return self._base.objects.get(oid)
 
     def _encoded(self, item: CatalogObject) -> bytes:
         record = encode_object(item)
@@ -547,7 +592,7 @@ class CatalogDraft:
         """Write the initial databases' records if their locale is still provisional (`first_catalogs`).
 
         The locale C needs no records. Its first DDL locks `template0` instead, and so conflicts with that of a node
-        whose setting names another locale. Later DDL must not: a bulk transaction's lock covers the whole catalog.
+        whose setting names another locale. Later DDL need not.
         """
         for oid in (TEMPLATE1_OID, TEMPLATE0_OID, DATABASE_OID):
             database = self.catalog.objects.get(oid)

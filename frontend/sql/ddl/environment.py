@@ -9,7 +9,7 @@ normal rollback undoes a statement that fails partway.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
 
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
     from journal.event import Write
     from storage.catalog.databases import Catalogs
+    from storage.catalog.objects import Table, View
     from storage.mvcc.index_jobs import Job
 
 Batch = list[tuple[Any, ...]]
@@ -102,6 +103,17 @@ class DdlEnvironment(Protocol):
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the transaction has pending deferred constraint checks on rows of the table."""
+
+    @property
+    def locks_changes(self) -> bool:
+        """Return False if the caller will hide the statement's changes from writers (`index_jobs.defer`)."""
+
+    def lock_tables(self, relations: Iterable[Table | View], mode: int) -> None:
+        """Lock relations in a mode of `frontend.transaction.lock_modes` until the transaction ends.
+
+        Raises:
+            LockConflict: The statement must start over, so it should lock all tables before it scans the first.
+        """
 
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction, for firing triggers."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.access.memberships import can_set_role
 from frontend.access.privileges import not_owner, restricted
+from frontend.builtin.lookup import SearchPath
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import split_identifiers
 from frontend.sql.system_catalog import registry
@@ -165,6 +166,8 @@ def look_up(environment: DdlEnvironment, name: ast.RelationName) -> Relation | r
     """
     check_database(environment, name)
     catalog = environment.draft.catalog
+    if isinstance(path := environment.context.search_path, SearchPath):
+        path.depend_on(frozenset([(name.name,) if name.schema is None else (name.schema, name.name)]))
     if name.schema is not None:
         system = registry.find(name.schema, name.name)
         if system is not None:

@@ -171,6 +171,11 @@ class TestSession:
     def has_deferred_checks(self, table: int) -> bool:
         return False
 
+    locks_changes = True
+
+    def lock_tables(self, relations: object, mode: int) -> None:
+        """Take no locks, because this node has no lock table."""
+
     def derive_index(self, first: Write) -> Generator[float, None, bool]:
         yield from ()
         return False  # as on a node that has no journal to send steps to

@@ -20,6 +20,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, checked_options
 from frontend.sql.ddl.environment import DdlEnvironment, Work
+from frontend.sql.ddl.lock_levels import FOREIGN_KEY_LEVEL
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import indexes, table_rewrite
@@ -424,10 +425,12 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
 def begin_enforcing(environment: DdlEnvironment, table: Table, constraint: Constraint, *, validates: bool) -> Work:
     """Make the writers of the table that a new foreign key references check it. Raise 23503 if validation fails."""
     draft = environment.draft
-    for referenced in subtree(draft.catalog, draft.catalog.table(constraint.foreign_table)):
+    tables = subtree(draft.catalog, draft.catalog.table(constraint.foreign_table))
+    environment.lock_tables(tables, FOREIGN_KEY_LEVEL)
+    for referenced in tables:
         draft.hold(referenced)
     if validates:
-        yield from table_rewrite.validate_foreign_key(environment, table, constraint, is_new=True)
+        yield from table_rewrite.validate_foreign_key(environment, table, constraint)
 
 
 def _check_persistence(table: Table, referenced: Table) -> None:

@@ -1,10 +1,10 @@
 """DDL operations on rows: building indexes, validating constraints and rewriting tables.
 
-Each operation scans the table in time slices, as the transaction sees it, including its own uncommitted rows. The
-scanned key range is added to the ranges that COMMIT checks (`ReadSet.ranges`); otherwise a row that another
-transaction commits after the snapshot would be missed. Such a commit makes the DDL transaction fail with 40001, and
-neither transaction waits. In the opposite order, a transaction that was planned against the old table definition
-depends on its version and fails with OC001. A new foreign key also locks the rows that it references.
+Each operation scans the table in time slices, as the transaction sees it, including its own uncommitted rows. It
+first locks the table against writers (`frontend.sql.ddl.lock_levels`). For the writers that no lock reaches, the
+scanned key range is added to the ranges that COMMIT checks (`ReadSet.ranges`). In the opposite order, a transaction
+that was planned against the old table definition depends on its version and fails with OC001. The validation of a
+foreign key also locks the rows that it references. A constraint that writers enforce already needs none of this.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from frontend.sql.binder.write_targets import bind_own_target, new_row_ids
 from frontend.sql.compiler.foreign_keys import PendingCheck, parent_finder, prefetch_checks
 from frontend.sql.compiler.row_writer import RowWriter, value_text
 from frontend.sql.ddl import names
+from frontend.sql.ddl.lock_levels import FOREIGN_KEY_LEVEL
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.sorted_writes import DuplicateKey, SortedWrites
 from frontend.sql.deparse.stored_text import key_names
@@ -32,11 +33,13 @@ from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
+from frontend.transaction.lock_modes import DDL_SHARE
+from frontend.transaction.schema_checks import row_range
 from frontend.transaction.transaction import KEY_SHARE, make_readable
 from frontend.transaction.write_buffer import ENTRY_PUT, MOVED
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
-from storage.catalog.partitions import leaves
+from storage.catalog.partitions import leaves, subtree
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.mvcc.derived_indexes import first_step
@@ -47,6 +50,7 @@ if TYPE_CHECKING:
     from frontend.sql.compiler.row_writer import NewWrite, Scanner
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Work
     from frontend.transaction.transaction import Transaction
+    from storage.catalog.catalog import Catalog
 
 CHUNK_ROWS = 256
 PRESENT_MAX = 100_000
@@ -104,30 +108,34 @@ class RowSink:
 
 
 def _stored_rows(
-    environment: DdlEnvironment, table: Table, chunk_rows: int = CHUNK_ROWS
+    environment: DdlEnvironment, table: Table, chunk_rows: int = CHUNK_ROWS, *, allows_writers: bool = False
 ) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Yield all rows of the table in chunks of (key, encoded row). Concurrent writes conflict at COMMIT."""
+    """Yield all rows of the table in chunks of (key, encoded row). Raise as `_exclude_writes` does."""
     transaction = environment.transaction
     names.require_unused(environment, table, "rebuild or validate")
     assert not transaction.buffer.write_only, "a write-only statement tried to read its own writes"
-    scan = transaction.scan(*_exclude_writes(transaction, table))
+    if not allows_writers:
+        _exclude_writes(environment, table)
+    environment.draft.scanned.add(table.oid)
+    scan = transaction.scan(*row_range(table.storage))
     while not scan.done:
         yield scan.fetch(chunk_rows)
 
 
-def _exclude_writes(transaction: Transaction, table: Table) -> tuple[bytes, bytes]:
-    """Make COMMIT fail if the table has been written since the snapshot, and return the key range of its rows."""
-    low = keys.prefix(table.storage, 0)
-    rows = low, keys.successor(low)
-    if rows not in transaction.reads.ranges:
-        transaction.reads.ranges.append(rows)
-    return rows
+def _exclude_writes(environment: DdlEnvironment, table: Table) -> None:
+    """Block the table's writers or raise `LockConflict`, and make COMMIT fail if it is written nevertheless."""
+    environment.lock_tables([table], DDL_SHARE)
+    ranges = environment.transaction.reads.ranges
+    if row_range(table.storage) not in ranges:
+        ranges.append(row_range(table.storage))
 
 
-def table_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, Row]]]:
-    """Yield all rows of the table in chunks of (key, decoded row). Concurrent writes conflict at COMMIT."""
+def table_rows(
+    environment: DdlEnvironment, table: Table, *, allows_writers: bool = False
+) -> Iterator[list[tuple[bytes, Row]]]:
+    """Yield all rows of the table in chunks of (key, decoded row). By default, concurrent writes wait or conflict."""
     decode = table_decoder(table.columns)
-    for pairs in _stored_rows(environment, table):
+    for pairs in _stored_rows(environment, table, allows_writers=allows_writers):
         yield [(key, decode(value)) for key, value in pairs]
 
 
@@ -146,7 +154,7 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
     first = first_step(table, index) if _may_derive(environment, table, index) else None
     if first is not None:
         names.require_unused(environment, table, "rebuild or validate")
-        _exclude_writes(environment.transaction, table)
+        _exclude_writes(environment, table)
         if (yield from environment.derive_index(first)):
             return
     # Compiling a writer is a quarter of the time of loading a schema. An expression may fail even without rows.
@@ -380,17 +388,22 @@ def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool
 
 
 def rewrite_rows(
-    environment: DdlEnvironment, before: Table, after: Table, transform: Callable[[Row], Row] | None = None
+    environment: DdlEnvironment,
+    before: Table,
+    after: Table,
+    transform: Callable[[Row], Row] | None = None,
+    visible: Catalog | None = None,
 ) -> Work:
     """Copy every row of `before` into `after`, which has a new storage id, and write all index entries.
 
     `transform` is part of the statement, and runs as the current role. Everything else runs as the table's owner.
+    The functions that it calls use the catalog `visible`, in which the table still has all its former rows.
     """
     enforced = tuple([each for each in after.constraints if each.kind != "c" or each.validated])
     columns = tuple([msgspec.structs.replace(each, generated=False) for each in after.columns])  # Keep their values.
     writer = table_writer(environment, msgspec.structs.replace(after, constraints=enforced, columns=columns))
     role = environment.context.role_oid
-    return as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role))
+    return as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role, visible))
 
 
 def _rewrite_rows(
@@ -400,6 +413,7 @@ def _rewrite_rows(
     writer: RowWriter,
     transform: Callable[[Row], Row] | None,
     role: int,
+    visible: Catalog | None,
 ) -> Work:
     transaction, context = environment.transaction, environment.context
     if transform is None:
@@ -417,7 +431,7 @@ def _rewrite_rows(
     width = len(after.columns)
     places = [column.number - 1 for column in after.columns if column.not_null and not column.dropped]
     for chunk in table_rows(environment, before):
-        with context.acting_as(role):
+        with context.acting_as(role), environment.draft.showing(visible or environment.draft.catalog):
             rows = [transform(row) for _, row in chunk]
         for row in rows:
             row.extend([None] * (width - len(row)))
@@ -489,16 +503,25 @@ def validate_not_null(environment: DdlEnvironment, table: Table, *columns: Colum
         yield _YIELD
 
 
-def validate_constraint(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
-    """Raise 23514 or 23503 if a row violates the CHECK or foreign key constraint. Yield after each chunk of rows."""
-    return (validate_check if constraint.kind == "c" else validate_foreign_key)(environment, table, constraint)
+def validate_constraint(
+    environment: DdlEnvironment, table: Table, constraint: Constraint, *, is_enforced: bool = False
+) -> Work:
+    """Raise 23514 or 23503 if a row violates the CHECK or foreign key constraint. Yield after each chunk of rows.
+
+    Args:
+        is_enforced: Other transactions check the constraint on these same rows, so they may go on writing.
+    """
+    validate = validate_check if constraint.kind == "c" else validate_foreign_key
+    return validate(environment, table, constraint, is_enforced=is_enforced)
 
 
-def validate_check(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
+def validate_check(
+    environment: DdlEnvironment, table: Table, constraint: Constraint, *, is_enforced: bool = False
+) -> Work:
     """Raise 23514 if a row violates the CHECK constraint."""
     assert constraint.expression is not None
     compute = expressions.row_function(environment, [constraint.expression], table)
-    for chunk in table_rows(environment, table):
+    for chunk in table_rows(environment, table, allows_writers=is_enforced):
         for _, row in chunk:
             if compute(row)[0] is False:
                 message = f'check constraint "{constraint.name}" of relation "{table.name}" is violated by some row'
@@ -507,22 +530,23 @@ def validate_check(environment: DdlEnvironment, table: Table, constraint: Constr
 
 
 def validate_foreign_key(
-    environment: DdlEnvironment, table: Table, constraint: Constraint, *, is_new: bool = False
+    environment: DdlEnvironment, table: Table, constraint: Constraint, *, is_enforced: bool = False
 ) -> Work:
     """Raise 23503 if a row violates the foreign key.
 
-    Args:
-        is_new: Other transactions do not enforce the key yet, so this one must conflict with those that remove a
-            referenced row. It locks such rows. Beyond `PARENT_LOCKS_MAX`, it conflicts with any write to their table.
+    Unless the key `is_enforced` (see `validate_constraint`), this transaction must conflict with those that remove a
+    referenced row. It locks such rows. Beyond `PARENT_LOCKS_MAX`, it conflicts with any write to their table.
     """
     catalog, transaction = environment.draft.catalog, environment.transaction
     parent = catalog.table(constraint.foreign_table)
-    locks_left = PARENT_LOCKS_MAX if is_new else 0
+    locks_left = 0 if is_enforced else PARENT_LOCKS_MAX
+    if not is_enforced:
+        environment.lock_tables(subtree(catalog, parent), FOREIGN_KEY_LEVEL)
     finder = parent_finder(catalog, parent, constraint)
     places = [number - 1 for number in constraint.columns]
     present: set[tuple[Any, ...]] = set()
     hashable = not any(type_by_oid(table.columns[place].type).element for place in places)
-    for chunk in table_rows(environment, table):
+    for chunk in table_rows(environment, table, allows_writers=is_enforced):
         referencing = [tuple([row[place] for place in places]) for _, row in chunk]
         if transaction.store.is_remote:
             unknown = [values for values in referencing if not (hashable and values in present)]
@@ -554,7 +578,7 @@ def validate_foreign_key(
                 transaction.lock(key, KEY_SHARE)
                 locks_left -= 1
                 for leaf in () if locks_left else leaves(catalog, parent):
-                    _exclude_writes(transaction, leaf)
+                    _exclude_writes(environment, leaf)
             if hashable and len(present) < PRESENT_MAX:
                 present.add(values)
         yield _YIELD

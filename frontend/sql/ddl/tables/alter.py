@@ -20,6 +20,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator, executes
+from frontend.sql.ddl.lock_levels import concerns_writers
 from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import constraints, index_jobs, table_rewrite
@@ -27,6 +28,7 @@ from frontend.sql.ddl.table_parts.sequences import linked_error
 from frontend.sql.ddl.tables import alter_columns, alter_partitioned, inheritance, partitions, policies, storage_options
 from frontend.sql.ddl.tables.views import put_view
 from frontend.sql.parser import ast
+from frontend.transaction.lock_modes import ROW_SHARE
 from frontend.types import oids
 from storage.catalog.objects import (
     CatalogObject,
@@ -34,8 +36,10 @@ from storage.catalog.objects import (
     Index,
     MaterializedView,
     Relation,
+    Routine,
     Sequence,
     Table,
+    UserType,
     View,
     is_temporary,
 )
@@ -204,11 +208,24 @@ def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action, 
         )
     is_job = asynchronous and not (is_temporary(oid) or environment.context.is_rollback_only)
     if not constraint.validated and (not is_job or _needs_session(environment, table, constraint)):
-        changed = constraints.with_validated(table, constraint)
-        environment.draft.put(changed)
-        yield from table_rewrite.validate_constraint(environment, changed, constraint)
+        draft, changed = environment.draft, constraints.with_validated(table, constraint)
+        parents = (
+            subtree(draft.catalog, draft.catalog.table(constraint.foreign_table)) if constraint.kind == "f" else []
+        )
+        environment.lock_tables(parents, ROW_SHARE)
+        is_enforced = _is_enforced(environment, [table, *parents])
+        draft.put(changed)
+        yield from table_rewrite.validate_constraint(environment, changed, constraint, is_enforced=is_enforced)
     if is_job:  # If the constraint is valid by now, the job only reports that.
         index_jobs.submit_validation(environment, table, constraint)
+
+
+def _is_enforced(environment: DdlEnvironment, tables: list[Table]) -> bool:
+    """Check whether other transactions write to these tables under the same rules as this one."""
+    draft = environment.draft
+    return not any(concerns_writers(draft.committed(each.oid), each) for each in tables) and not any(
+        isinstance(draft.committed(oid), Routine | UserType) for oid in environment.transaction.catalog_changes
+    )
 
 
 def _needs_session(environment: DdlEnvironment, table: Table, constraint: Constraint) -> bool:

@@ -37,10 +37,11 @@ from frontend.sql.ddl.table_parts.sequences import altered
 from frontend.sql.parser import ast
 from frontend.sql.planner.statistics import forget_columns
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
+from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
 from frontend.types import oids
 from frontend.types.representations import checked_value
 from storage.catalog.objects import AnyView, CatalogObject, Column, Constraint, Index, Routine, Sequence, Table, View
-from storage.catalog.partitions import sole_copies
+from storage.catalog.partitions import sole_copies, subtree
 from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
@@ -128,9 +129,11 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
             raise table_rewrite.contains_null(environment, after, column)
         return row
 
+    draft.put(after)
+    visible = draft.catalog
     after = table_rewrite.in_new_storage(environment, after)
     draft.put(after)
-    yield from table_rewrite.rewrite_rows(environment, before, after, extend)
+    yield from table_rewrite.rewrite_rows(environment, before, after, extend, visible)
 
 
 def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
@@ -314,7 +317,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         before: The table as it was before the statement. USING may read columns that the statement has dropped.
     """
     draft = environment.draft
-    source = draft.catalog.table(before.oid)
+    source, visible = draft.catalog.table(before.oid), draft.catalog
     changes: list[tuple[Column, Column]] = []
     texts: list[str] = []
     is_rewritten = False
@@ -349,6 +352,9 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         for _, changed in changes:
             for child, constraint in constraints.check_reference_types(environment, after, changed):
                 references[constraint.oid] = child, constraint
+    for child, constraint in references.values():
+        parents = subtree(draft.catalog, draft.catalog.table(constraint.foreign_table))
+        environment.lock_tables([draft.catalog.table(child), *parents], ACCESS_EXCLUSIVE)
     if not is_rewritten:
         draft.put(after)
         for check in after.constraints:
@@ -371,7 +377,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         return row
 
     yield from table_rewrite.rewrite_rows(
-        environment, msgspec.structs.replace(source, columns=before.columns), after, convert
+        environment, msgspec.structs.replace(source, columns=before.columns), after, convert, visible
     )
     for child, constraint in references.values():
         if constraint.validated:

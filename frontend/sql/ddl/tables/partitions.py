@@ -20,6 +20,7 @@ from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Work
+from frontend.sql.ddl.lock_levels import FOREIGN_KEY_LEVEL
 from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.table_parts import inherited, partition_keys, table_rewrite
 from frontend.sql.ddl.table_parts.columns import DefinedColumn, define_column
@@ -29,6 +30,7 @@ from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan.logical import WriteTarget
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
+from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, DDL_SHARE
 from storage.catalog.objects import Index, MaterializedView, PartitionKey, Table, is_temporary
 from storage.catalog.partitions import ancestors, column_numbers, leaves, references_to, subtree
 
@@ -84,6 +86,12 @@ def attach(
     parent, child = draft.catalog.table(parent_oid), draft.catalog.table(child_oid)
     partition = partition_keys.new_partition(environment, parent, child, bound)
     default = bounds_of(parent).default
+    for oid in filter(None, (child_oid, default)):
+        environment.lock_tables(subtree(draft.catalog, draft.catalog.table(oid)), ACCESS_EXCLUSIVE)
+    for oid in [each.foreign_table for each in parent.constraints if each.kind == "f"]:
+        environment.lock_tables(subtree(draft.catalog, draft.catalog.table(oid)), FOREIGN_KEY_LEVEL)
+    for referencing, _ in references_to(draft.catalog, parent):  # Their writers must learn of the new partition.
+        environment.lock_tables([referencing, parent], FOREIGN_KEY_LEVEL)
     draft.put(
         replace(parent, partitions=partition_keys.with_partition(parent, partition)), replace(child, parent=parent.oid)
     )
@@ -190,6 +198,9 @@ def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
     if action.value == "finalize":
         detail = "There's no pending concurrent detach."
         raise SqlError("55000", f'cannot complete detaching partition "{child.name}"', detail=detail)
+    environment.lock_tables(subtree(draft.catalog, child), ACCESS_EXCLUSIVE)
+    for referencing, _ in references_to(draft.catalog, parent):
+        environment.lock_tables(subtree(draft.catalog, referencing), DDL_SHARE)
     for table in subtree(draft.catalog, child):
         names.require_no_pending(environment, table, "ALTER TABLE")
         draft.hold(table)

@@ -12,6 +12,7 @@ from frontend.sql.compiler.foreign_keys import finish_statement
 from frontend.sql.compiler.triggers import EventQueue, Firing, Triggers
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Steps, executes
+from frontend.sql.ddl.lock_levels import level_of
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.ddl.table_parts.sequences import restarted
 from frontend.sql.parser import ast
@@ -60,6 +61,7 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
         owned = [item for oid in chosen for item in catalog.owned_sequences(oid)]
         for sequence in owned:
             principal.require_owner(sequence)
+    environment.lock_tables(chosen.values(), level_of(node))  # The triggers may read them.
     queue = EventQueue()
     with environment.transaction.using(frozenset(chosen)):
         firings = [_begin_triggers(environment, table, queue) for table in chosen.values() if table.triggers]

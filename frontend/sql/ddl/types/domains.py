@@ -28,6 +28,7 @@ from frontend.sql.ddl.types.user_types import require_free_name, require_type
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression
 from frontend.sql.system_catalog import registry
+from frontend.transaction.lock_modes import DDL_SHARE
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, Constraint, Domain, Table
 
@@ -218,7 +219,9 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
 def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | None) -> Work:
     """Raise 23514 if a stored value violates `check`. If `check` is None, raise 23502 if a stored value is NULL."""
     test = check and constraint_test(domain, check, environment.context)
-    for table, column in list(_columns_of(environment, domain)):
+    columns = list(_columns_of(environment, domain))
+    environment.lock_tables([table for table, _ in columns], DDL_SHARE)
+    for table, column in columns:
         for chunk in table_rewrite.table_rows(environment, table):
             for _, row in chunk:
                 value = row[column.number - 1]

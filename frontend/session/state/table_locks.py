@@ -1,0 +1,123 @@
+"""Taking the table locks of DDL and LOCK TABLE, and recording what the transaction's statements use.
+
+`frontend.transaction.schema_checks` turns both into conflict checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from frontend.errors import SqlError
+from frontend.sql.ddl.draft import object_key
+from frontend.transaction.lock_modes import BLOCKS_WRITERS, CONFLICTS, ROW_EXCLUSIVE, SHARE
+from frontend.transaction.locks import MustRetry
+from frontend.transaction.schema_checks import SchemaChecks, TableLock, row_range
+from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
+from storage.catalog.objects import Table, View, is_temporary
+
+if TYPE_CHECKING:
+    from frontend.services.plans.plan_cache import PlannedStatement
+    from frontend.session.state.context import SessionContext
+    from frontend.session.state.transaction_block import TransactionBlock
+    from frontend.transaction.transaction import Transaction
+
+_LOCK_PREFIX = object_key(0)
+"""Begins keys that are only locked, and never written."""
+
+
+def checks_of(block: TransactionBlock) -> SchemaChecks:
+    """Return the transaction's schema checks. Under READ COMMITTED, the first call starts recording what it reads."""
+    transaction = block.current()
+    if transaction.schema_checks is None:
+        transaction.schema_checks = SchemaChecks()
+        used = map(block.catalog.objects.get, transaction.dependencies)
+        transaction.schema_checks.read.update([each.storage for each in used if isinstance(each, Table)])
+    return transaction.schema_checks
+
+
+def take_locks(
+    block: TransactionBlock, relations: Iterable[Table | View], mode: int, *, is_ddl: bool, waits: bool = True
+) -> list[TableLock]:
+    """Lock relations until the transaction ends. Call this in an attempt of a statement, before it reads them.
+
+    Return the locks, for `SchemaChecks.add_locks`. The DDL of an optimistic transaction takes none before COMMIT.
+
+    Raises:
+        LockConflict: The statement must wait, or needs a snapshot that includes the commits of the previous holders.
+            It keeps its locks, so each causes at most one retry.
+        SqlError: 55P03 instead of waiting, unless `waits`.
+    """
+    transaction, committed = block.current(), block.snapshot_catalog.objects
+    shared = [committed[each.oid] for each in relations if each.oid in committed and not is_temporary(each.oid)]
+    locks = [
+        TableLock(each.oid, mode, each.storage if isinstance(each, Table) and mode in BLOCKS_WRITERS else 0, is_ddl)
+        for each in shared
+    ]
+    table = transaction.lock_manager
+    if table is not None and (transaction.takes_locks or not is_ddl):
+        new = [lock for lock in locks if not _is_implied(lock, table.modes_of(lock.oid, transaction))]
+        for lock in new:
+            if waits:
+                table.require(lock.oid, transaction, mode)
+            elif not table.take_nowait(lock.oid, transaction, mode):
+                raise not_available(committed[lock.oid].name)
+        if new:
+            table.confirm(transaction)
+            ranges = [row_range(lock.storage) for lock in new if lock.storage]
+            may_retry = transaction.takes_locks and not transaction.results_sent
+            if may_retry and block.has_missed({}, ranges, {lock.dependency: 0 for lock in new}):
+                raise MustRetry
+    return locks
+
+
+def _is_implied(lock: TableLock, held: list[int]) -> bool:
+    """Check whether a lock adds nothing. As in PostgreSQL, pg_locks shows each mode that LOCK TABLE has asked for."""
+    return lock.mode in held or (lock.is_ddl and any(CONFLICTS[mode] >= CONFLICTS[lock.mode] for mode in held))
+
+
+def not_available(name: str) -> SqlError:
+    """Build the error of LOCK TABLE … NOWAIT."""
+    return SqlError("55P03", f'could not obtain lock on relation "{name}"')
+
+
+def announce_locks(transaction: Transaction) -> None:
+    """Make the commit of a transaction that writes show which tables it has closed to writers with LOCK TABLE."""
+    for lock in transaction.schema_checks.locks if transaction.schema_checks else ():
+        if lock.storage and not lock.is_ddl:
+            transaction.buffer.lock(_lock_key(lock.oid), KEY_SHARE)
+
+
+def has_missed_lock_holder(block: TransactionBlock) -> bool:
+    """Check whether the holder of such a lock has committed since the snapshot, on a table that the transaction uses.
+
+    With remote locks, a statement learns only at its end that it should have waited, and by then the lock may be gone.
+    """
+    return block.has_missed({_lock_key(oid): EXCLUSIVE for oid in block.current().dependencies}, [], {})
+
+
+def _lock_key(oid: int) -> bytes:
+    return b"%b%d" % (_LOCK_PREFIX, oid)
+
+
+def note_plan(context: SessionContext, transaction: Transaction, planned: PlannedStatement) -> None:
+    """Record what a plan uses, in a transaction that has `schema_checks`.
+
+    Raises:
+        LockConflict: The plan writes to a table that this transaction and another have locked in SHARE mode.
+    """
+    checks, footprint = transaction.schema_checks, planned.footprint or planned.find_footprint(context.catalog)
+    assert checks is not None
+    checks.add_reads(transaction, footprint.read)
+    if planned.changes_shared and checks:
+        announce_locks(transaction)
+    if not transaction.is_read_committed:
+        transaction.depend(planned.relations)
+        transaction.dependencies.update(footprint.parts)
+        context.depend_on_names(footprint.names)
+    elif planned.writes and transaction.lock_manager is not None:
+        # `depend` would take a writer's lock even on a table that is only read, and deadlock with another SHARE lock.
+        for oid in [lock.oid for lock in checks.locks if lock.mode == SHARE]:
+            transaction.dependencies.setdefault(oid, 0)
+            if oid in footprint.written:
+                transaction.lock_manager.require(oid, transaction, ROW_EXCLUSIVE)
