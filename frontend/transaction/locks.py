@@ -369,7 +369,7 @@ class LockTable:
         Raises:
             SqlError: 40P01 if waiting would cause a deadlock.
         """
-        waiter = Waiter(busy, transaction, wake)
+        waiter = Waiter(busy, transaction, lambda: None)  # The caller sees for itself a grant during this call.
         if self.take(busy.key, transaction, busy.strength):
             waiter.is_granted = True
             return waiter
@@ -378,10 +378,26 @@ class LockTable:
         queue.insert(sum(each.is_upgrade for each in queue) if waiter.is_upgrade else len(queue), waiter)
         transaction.waiter = waiter
         self.waits_count += 1
-        if transaction.locked_keys and self._is_deadlocked(transaction):
-            self.cancel_wait(waiter)
-            raise SqlError("40P01", "deadlock detected")
+        while transaction.locked_keys and self._is_deadlocked(transaction):
+            if not self._grant_out_of_order():
+                self.cancel_wait(waiter)
+                raise SqlError("40P01", "deadlock detected")
+        waiter.wake = wake
         return waiter
+
+    def _grant_out_of_order(self) -> bool:
+        """Grant a deadlocked request for a relation that waits only behind other requests, or return False."""
+        for waiter in [each for key, queue in self.queues.items() if isinstance(key, int) for each in queue]:
+            owner = waiter.transaction
+            if (
+                owner.locked_keys
+                and not self.blockers(waiter.key, owner, waiter.strength)
+                and self._is_deadlocked(owner)
+            ):
+                waiter.is_upgrade = True
+                self._advance(waiter.key)
+                return True
+        return False
 
     def cancel_wait(self, waiter: Waiter) -> None:
         """Remove a waiter from its queue, for example after a cancel request or a timeout."""

@@ -111,7 +111,10 @@ class SchemaChecks:
 
     def roll_back(self, transaction: Checked, count: int) -> None:
         """Keep only the first `count` locks, and restore their checks, which the rollback may have discarded."""
-        kept, self.locks = list(self.locks)[:count], {}
+        kept = list(self.locks)[:count]
+        for unused in {lock.dependency for lock in self.locks} - {lock.dependency for lock in kept}:
+            transaction.dependencies.pop(unused, None)
+        self.locks = {}
         self.add_locks(transaction, kept)
 
     def without_ddl_lock(self, oids: Set[int]) -> list[int]:

@@ -404,8 +404,9 @@ class Transaction(Reader):
             return
         lock_manager.release(self, start)
         if self.takes_locks:
-            for oid in [oid for oid in self.dependencies if not (is_temporary(oid) or lock_manager.has(oid, self))]:
-                del self.dependencies[oid]
+            for oid in [oid for oid in self.dependencies if oid >= 0 and not is_temporary(oid)]:
+                if not lock_manager.has(oid, self):
+                    del self.dependencies[oid]
 
     def begin_dml(self) -> None:
         """Note that a statement which can write or lock rows starts. A strict transaction may raise SqlError."""

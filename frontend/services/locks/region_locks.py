@@ -347,7 +347,8 @@ class RegionLocks:
         owner.waits_since_us = self._region.wall_us()
         self._table.waits_count -= 1  # the session's own node counts the wait
         try:
-            self._table.wait(LockConflict(key, request & STRENGTH_MASK), owner, granted)
+            if self._table.wait(LockConflict(key, request & STRENGTH_MASK), owner, granted).is_granted:
+                granted()
         except SqlError:
             reply(Answer(0, 0))
 

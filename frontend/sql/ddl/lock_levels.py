@@ -27,6 +27,7 @@ from frontend.transaction.lock_modes import (
     SHARE_UPDATE_EXCLUSIVE,
     strongest,
 )
+from frontend.transaction.locks import LockConflict, MustRetry
 from storage.catalog.objects import CatalogObject, Index, Table, View
 from storage.catalog.partitions import subtree, with_descendants
 
@@ -109,6 +110,9 @@ def lock_named(environment: DdlEnvironment, statement: ast.Statement) -> set[int
         return set()
     catalog, principal, locked = environment.draft.catalog, environment.context.principal, set[int]()
     privilege = "D" if isinstance(statement, ast.Truncate) else "t" if isinstance(statement, ast.CreateTrigger) else ""
+    transaction, checks = environment.transaction, environment.transaction.schema_checks
+    assert checks is not None
+    lock_count, check_count = len(transaction.locked_keys), len(checks)
     for name in _targets(statement):
         found = _find(environment, name)
         if isinstance(found, Index) and isinstance(statement, ast.Drop | ast.Reindex):
@@ -123,7 +127,14 @@ def lock_named(environment: DdlEnvironment, statement: ast.Statement) -> set[int
     for node in nodes(statement) if isinstance(statement, ast.AlterTable | ast.CreateTable) else ():
         found = _find(environment, node.relation) if isinstance(node, ast.ForeignKey) else None
         if isinstance(found, Table) and "x" in principal.relation_privileges(found):
-            environment.lock_tables(subtree(catalog, found), FOREIGN_KEY_LEVEL)
+            try:
+                environment.lock_tables(subtree(catalog, found), FOREIGN_KEY_LEVEL)
+            except LockConflict as conflict:
+                # Unlike PostgreSQL, this waits for transactions that have only locked rows. They may need both tables.
+                if not isinstance(conflict, MustRetry):
+                    transaction.release_locks(lock_count)
+                    checks.roll_back(transaction, check_count)
+                raise
             locked.update([each.oid for each in subtree(catalog, found)])
     return locked
 

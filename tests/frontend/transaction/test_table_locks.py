@@ -279,3 +279,11 @@ def test_a_bulk_transaction_does_not_conflict_with_unrelated_ddl(sessions: Sessi
     two.execute(f"{RR}; CREATE TABLE later ()")
     one.execute("COMMIT")
     two.execute("COMMIT")
+
+
+def test_a_new_foreign_key_does_not_deadlock_with_row_locks(sessions: Sessions) -> None:
+    one, two = sessions
+    one.execute("BEGIN; TABLE p FOR UPDATE")
+    with while_waiting(one, partial(two.execute, "ALTER TABLE loose ADD FOREIGN KEY (a) REFERENCES p")) as result:
+        one.execute("TABLE loose FOR UPDATE")
+    result.result()
