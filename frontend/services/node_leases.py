@@ -92,9 +92,9 @@ def _key(number: int) -> bytes:
 
 
 def _read(view: StorageView, number: int) -> tuple[LeaseRow, int]:
-    """Return the row of a number and its commit timestamp (µs), which is 0 if the number has never been used."""
+    """Return the row of a number and its commit timestamp (µs), which is 0 if it is new or a restore deleted it."""
     found = view.store.get_version(_key(number), view.snapshot)
-    return (LeaseRow(), 0) if found is None else (_decode(found[1]), found[0])
+    return (_decode(found[1]), found[0]) if found is not None and found[1] else (LeaseRow(), 0)
 
 
 def _held(view: StorageView) -> Iterator[tuple[int, LeaseRow, int]]:
