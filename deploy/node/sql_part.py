@@ -401,6 +401,7 @@ class SqlPart(ABC):
             services.locks.maintain()
             services.index_builds.poll()
             services.usage.poll()
+            services.sequences.poll()
             services.presence.update({client.login.database for client in clients_of(services)})
             services.status_requests.poll(lambda txid: local_status(services, txid))
             end_deadlocks(services)

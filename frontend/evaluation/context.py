@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from frontend.evaluation.system_information import SystemInformation
     from frontend.evaluation.trigger_data import TriggerData
     from storage.catalog.catalog import Catalog
+    from storage.catalog.objects import Sequence as SequenceRecord
 
 Step = TypeVar("Step")
 Result = TypeVar("Result")
@@ -42,6 +43,9 @@ class SequenceFunctions(Protocol):
     def last_sequence_value(self) -> int: ...
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int: ...
+
+    def prepare_sequence_change(self, before: SequenceRecord, after: SequenceRecord) -> None:
+        """Keep other transactions from drawing values until this one ends. Raises `LockConflict`."""
 
     def sequence_catalog(self, sequence_oid: int) -> Catalog:
         """Return the catalog from which to read the definition of a sequence."""

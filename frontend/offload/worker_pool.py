@@ -42,7 +42,7 @@ from frontend.offload.interruptible import Offloaded, is_building_shared_cache, 
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
-from frontend.transaction.locks import LockConflict, LockKey
+from frontend.transaction.locks import LockConflict, LockKey, MustRetry
 from frontend.transaction.read_set import ALL_TABLES
 from journal import system
 from journal.errors import BorealError
@@ -560,8 +560,11 @@ class Worker:
 
     def _do_sequence(self, method: str, *arguments: Any) -> int:
         """Execute currval, lastval, or setval for the worker. Any waiting happens in this session's task."""
-        value: int = getattr(self._session.context.sequence_functions, f"{method}_sequence_value")(*arguments)
-        return value
+        call: Callable[..., int] = getattr(self._session.context.sequence_functions, f"{method}_sequence_value")
+        try:
+            return call(*arguments)
+        except MustRetry:  # setval asks only once for a retry, which the worker cannot make
+            return call(*arguments)
 
     # ── liveness ───────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -7,13 +7,18 @@ from typing import TYPE_CHECKING
 from frontend.access.privileges import denied
 from frontend.errors import SqlError
 from frontend.sql.ddl.sequence_allocator import refuse_rewinding
+from frontend.transaction.locks import KEY_SHARE, UPDATE, LockConflict, MustRetry
+from journal.event import LockStrength
+from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from frontend.offload.interfaces import OffloadContextState
+    from frontend.offload.tasks import TaskRunner
     from frontend.offload.worker_pool import WorkerPool
+    from frontend.session.state.retry import StatementRetry
     from frontend.session.state.transaction_block import TransactionBlock
     from storage.catalog.catalog import Catalog
 
@@ -66,7 +71,38 @@ class SessionSequenceFunctions:
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
         self._require_sequence(sequence_oid, "w")
         self._refuse_read_only("setval()", sequence_oid)
-        return self._context.sequences.set_value(sequence_oid, value, is_called, self.sequence_catalog(sequence_oid))
+        sequences, transaction, catalog = (
+            self._context.sequences,
+            self._block.transaction,
+            self.sequence_catalog(sequence_oid),
+        )
+        may_retry = self._workers.worker_side is None and transaction is not None and not transaction.results_sent
+        if may_retry and sequences.should_draw_again(sequence_oid, value, catalog):
+            raise MustRetry  # setval(s, nextval(s) + n) must reserve a range that no other node has
+        return sequences.set_value(sequence_oid, value, is_called, catalog)
+
+    def lock_for_use(self, tasks: TaskRunner, retry: StatementRetry, sequence_oid: int, _: Catalog) -> Catalog:
+        """Implement `SessionSequences.lock`. The statement is not undone for the wait, which would waste values."""
+        transaction = self._block.transaction
+        if transaction is not None and transaction.takes_locks:
+            assert transaction.lock_manager is not None
+            if not transaction.lock_manager.take_nowait(sequence_oid, transaction, KEY_SHARE):
+                tasks.run_here(retry.wait(LockConflict(sequence_oid, KEY_SHARE)))
+        return self.sequence_catalog(sequence_oid)
+
+    def prepare_sequence_change(self, before: SequenceRecord, after: SequenceRecord) -> None:
+        sequences, transaction = self._context.sequences, self._block.current()
+        committed = self._block.snapshot_catalog.objects.get(before.oid)
+        is_visible = isinstance(committed, SequenceRecord) and committed.generation == before.generation
+        if not (is_visible and sequences.is_shared(before.oid)):
+            return
+        assert isinstance(committed, SequenceRecord)
+        if transaction.takes_locks:
+            assert transaction.lock_manager is not None
+            transaction.lock_manager.require(before.oid, transaction, UPDATE)
+            transaction.lock_manager.confirm(transaction)
+        if (key := sequences.prepare_change(committed, after)) is not None:
+            transaction.lock(key, LockStrength.KEY_SHARE)
 
     def sequence_catalog(self, sequence_oid: int) -> Catalog:
         """Return the catalog from which to read a sequence's definition.

@@ -16,11 +16,12 @@ nodes far from the leader do not repeatedly lose the race for the row.
 
 **setval** writes the row with a new epoch, which invalidates every block of the previous epoch. Each node checks the
 row before it issues a value (a lookup among recently written versions), so a session that sees the setval gets the
-requested value next.
+requested value next. But a step forward on one node can be a step back behind another's block, so the row then keeps
+its last value.
 
 **ALTER SEQUENCE** is transactional. RESTART begins a new generation and therefore a new row. If only options change,
-the sequence continues in the same row: this node returns its unused values, and other nodes use up the values they
-hold, as PostgreSQL's sessions do with CACHE.
+the sequence continues in the same row. Both first invalidate all blocks, so every nextval needs a reservation. That is
+where it waits for the ALTER's lock. If it cannot wait, its reservation makes the ALTER conflict (`usage_key`).
 
 **Forked workers** ask the session in the main process for a run of values at a time, and return the values they do not
 use.
@@ -32,6 +33,7 @@ from __future__ import annotations
 
 import struct
 import time
+import zlib
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -41,7 +43,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
-from journal.event import Outcome, Proposal, Verdict, WriteKind
+from journal.event import LockStrength, Outcome, Proposal, Verdict, WriteKind
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Sequence, is_temporary
 from storage.encoding import keys
@@ -61,9 +63,13 @@ STATES_MAX = 10_000
 """Maximum number of sequences cached on a node. Beyond it, the oldest is evicted and its unused values are lost."""
 RECHECK_SECONDS = 1.0
 """Interval at which a session that waits for values checks again, in case it was not woken."""
+RECALL_CHECK_COUNT = 3
+"""For how many of those intervals a session waits for another node to give back its block."""
 
 _PREFIX = keys.prefix(SEQUENCE_STORAGE_ID, 0)
 _KEY = struct.Struct(">IQ")
+_RECALL_KEY = _PREFIX + _KEY.pack(0, 0)
+"""Holds the key of the state row whose newest block its node should give back."""
 ATTEMPTS_MAX = 100
 """Maximum number of consecutive retries of a reservation that conflicts with other nodes."""
 
@@ -83,7 +89,7 @@ class StoredPosition(NamedTuple):
     Attributes:
         last: The last reserved value.
         is_called: Whether `last` may already have been issued.
-        epoch: Identifies the most recent setval; 0 if there was none.
+        epoch: Identifies the most recent setval or invalidation; 0 if there was none.
     """
 
     last: int
@@ -134,6 +140,16 @@ def state_key(oid: int, generation: int) -> bytes:
 def state_row(sequence: Sequence, last: int, is_called: bool) -> tuple[bytes, bytes]:
     """Return (key, value) of the row that stores a sequence's state, set so that it continues from `last`."""
     return state_key(sequence.oid, sequence.generation), _encode(StoredPosition(last, is_called))
+
+
+def usage_key(definition: Sequence, epoch: int) -> bytes:
+    """Return the key that each reservation and setval locks while the sequence has this definition and epoch."""
+    options = zlib.crc32(repr(_options(definition)).encode())
+    return state_key(definition.oid, definition.generation) + _KEY.pack(options, epoch)
+
+
+class _NoValues(Exception):
+    """The node has no reserved value left, and the caller has not allowed waiting."""
 
 
 class StateRows(Protocol):
@@ -200,6 +216,7 @@ class SequenceState:
         self._left = 0  # Values left in the current block.
         self._spare: ValueBlock | None = None
         self._block_count = BLOCK_MIN
+        self._left_min = 0  # With fewer values left, the next block is reserved.
         self._began = float("-inf")  # When the current block was started.
         self._in_flight = False
         self._has_ended = False
@@ -209,6 +226,8 @@ class SequenceState:
         self._row_ts = 0  # Commit timestamp of the state row in `_stored`.
         self._known_through = -1
         self._own_ts = -1  # Commit timestamp of the row that ends this node's run.
+        self._exact_ts = 0  # Commit timestamp of a row after which no node has unused values.
+        self._has_issued = False  # Whether `_last` is a value of the current epoch.
         self._in_run = True
         self._before_run = self._stored
         self._last, self._is_called, _ = self._stored
@@ -233,6 +252,19 @@ class SequenceState:
             self._left = 0
             self._spare = None
             self._own_ts = -1
+            self._has_issued = False
+
+    @property
+    def is_exact(self) -> bool:
+        """Check whether `position` is known to count no value that another node has reserved and not issued."""
+        self._refresh()
+        return self._row_ts in (self._own_ts, self._exact_ts)
+
+    @property
+    def has_row(self) -> bool:
+        """Check whether any node has used the sequence."""
+        self._refresh()
+        return bool(self._row_ts)
 
     @property
     def position(self) -> StoredPosition:
@@ -251,6 +283,7 @@ class SequenceState:
         make: Callable[[], StoredPosition | None],
         done: Callable[[Verdict | None], None],
         repeated: frozenset[Outcome] = _RETRYABLE,
+        is_use: bool = True,
         attempt: int = 0,
     ) -> None:
         """Propose the state row that `make` derives from the current one, and retry on conflict.
@@ -258,6 +291,7 @@ class SequenceState:
         Args:
             done: Called with the final verdict, or with None if `make` returns nothing to write.
             repeated: The outcomes that cause a retry.
+            is_use: Whether an ALTER SEQUENCE that is in progress must notice the write.
         """
         self._refresh()
         position = make()
@@ -267,11 +301,12 @@ class SequenceState:
         kind = WriteKind.UPDATE if self._row_ts else WriteKind.INSERT
         txid = self._allocator.node.next_transaction_id()
         # Use the snapshot at which the row was read, so that any later write to it is a conflict.
-        proposal = Proposal(txid, self._known_through, [(self.key, _encode(position), int(kind))])
+        locks = [(usage_key(self.definition, self._stored.epoch), int(LockStrength.EXCLUSIVE))] if is_use else []
+        proposal = Proposal(txid, self._known_through, [(self.key, _encode(position), int(kind))], locks=locks)
 
         def decided(verdict: Verdict) -> None:
             if verdict.outcome in repeated and attempt < ATTEMPTS_MAX:
-                self._write(make, done, repeated, attempt + 1)
+                self._write(make, done, repeated, is_use, attempt + 1)
             else:
                 done(verdict)
 
@@ -287,11 +322,12 @@ class SequenceState:
 
     # ── issuing values ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def next_value(self, task: SuspendableTask) -> int:
+    def next_value(self, task: SuspendableTask | None) -> int:
         """Return the next value, waiting for a reservation if necessary. Hot path.
 
         Raises:
             SqlError: 2200H at the end of a sequence that does not cycle.
+            _NoValues: It would have to wait, and `task` is None.
         """
         self._refresh()
         if not self._left:
@@ -300,11 +336,11 @@ class SequenceState:
         self._is_called = True
         self._next = value + self.definition.increment
         self._left -= 1
-        if self._left < self._block_count >> 1 and self._spare is None and not self._in_flight and not self._has_ended:
+        if self._left < self._left_min and self._spare is None and not self._in_flight and not self._has_ended:
             self._reserve()
         return value
 
-    def next_run(self, count: int, task: SuspendableTask) -> ValueRun:
+    def next_run(self, count: int, task: SuspendableTask | None) -> ValueRun:
         """Take at least one and at most `count` consecutive values, suspending `task` if none is reserved yet."""
         first = self.next_value(task)
         increment = self.definition.increment
@@ -333,12 +369,14 @@ class SequenceState:
         self._refresh()
         return self._left >= count
 
-    def _refill(self, task: SuspendableTask) -> None:
+    def _refill(self, task: SuspendableTask | None) -> None:
         """Start the next block, waiting for its reservation if necessary."""
         self._refused = None
         while not self._left:
             if self._spare is not None:
                 self._take(self._spare)
+            elif task is None:
+                raise _NoValues
             elif self._has_ended:
                 raise _end_reached(self.definition)
             elif self._refused is not None:
@@ -352,13 +390,14 @@ class SequenceState:
     def _take(self, block: ValueBlock) -> None:
         self._next, self._left = block
         self._spare = None
-        self._in_run = True
+        self._in_run = self._has_issued = True
         now = self._allocator.clock()
         seconds, self._began = now - self._began, now
         if seconds < BLOCK_SECONDS_MIN:
             self._block_count = min(self._block_count * 2, BLOCK_MAX)
         elif seconds > BLOCK_SECONDS_MAX:
             self._block_count = max(self._block_count // 2, BLOCK_MIN)
+        self._left_min = self._block_count >> 1 if block.length > 1 else 0  # the last values go to any node
 
     def _reserve(self) -> None:
         """Reserve this node's next block."""
@@ -415,19 +454,74 @@ class SequenceState:
 
         self._write(make, lambda _: done(), _NOT_WRITTEN)
 
-    def set_value(self, value: int, is_called: bool, done: Callable[[SqlError | None], None]) -> None:
+    def _reaches(self, one: int, other: int) -> bool:
+        """Check whether the value `one` is `other` or comes after it."""
+        return (one - other) * self.definition.increment >= 0
+
+    def leave_block_before(self, drawn: int, value: int) -> bool:
+        """Give up this node's block if other nodes have values between its last, `drawn`, and `value`. Return if so."""
+        end, top = self._last + self._left * self.definition.increment, self.position.last
+        is_crossing = self._has_issued and drawn == self._last != top and not self._reaches(end, value)
+        if is_crossing:
+            self._left, self._spare = 0, None
+        return is_crossing
+
+    def set_value(self, value: int, is_called: bool, has_drawn: bool, done: Callable[[SqlError | None], None]) -> None:
         """Perform setval, which invalidates all earlier reservations on every node.
 
         Args:
+            has_drawn: Whether the session has a currval, from which it may have computed `value`.
             done: Called with None on success, otherwise with the error.
         """
-        position = StoredPosition(value, is_called, self._allocator.node.next_transaction_id())
+        self._refresh()
+        increment, epoch = self.definition.increment, self._stored.epoch
+        following = value + increment * is_called
+        own_count = max((self._last - following) // increment + self._left + 1, 0)  # in this node's block, from there
+        is_forward = self._has_issued and not self.definition.cycle and not self._reaches(self._last, following)
+        skips = keeps_block = False
+
+        def make() -> tuple[int, bool]:
+            nonlocal skips, keeps_block
+            last, was_called, current_epoch = self.position
+            skips = is_forward and (has_drawn or own_count > 0) and was_called and self._reaches(last, following)
+            keeps_block = skips and current_epoch == epoch and self._row_ts == row_ts
+            return (last, True) if skips else (value, is_called)
+
+        def written(verdict: Verdict) -> None:
+            self._refresh()
+            if verdict.committed and not skips:
+                self._exact_ts = verdict.commit_ts
+            elif keeps_block and self._row_ts == verdict.commit_ts and options == _options(self.definition):
+                self._next, self._left, self._last, self._has_issued = following, own_count, following - increment, True
+            done(None if verdict.committed else _refusal(verdict))
+
+        row_ts, options = self._row_ts, _options(self.definition)
+        self._begin_epoch(self._allocator.node.next_transaction_id(), make, written, is_use=True)
+
+    def invalidate(self, epoch: int, done: Callable[[SqlError | None], None]) -> None:
+        """End the blocks of all nodes with a new epoch, and give back this node's if it is the newest."""
+        was_exact = self.is_exact
+
+        def written(verdict: Verdict) -> None:
+            if verdict.committed and was_exact:
+                self._exact_ts = verdict.commit_ts
+            # TRUNCATE must work on a full disk, where no insert can commit.
+            done(None if verdict.outcome in (Outcome.COMMITTED, Outcome.DISK_FULL) else _refusal(verdict))
+
+        self._begin_epoch(epoch, lambda: self.position[:2], written, is_use=False)
+
+    def _begin_epoch(
+        self, epoch: int, position: Callable[[], tuple[int, bool]], done: Callable[[Verdict], None], *, is_use: bool
+    ) -> None:
+        def make() -> StoredPosition:
+            self._left, self._spare = 0, None  # a value that is issued from now on would not be counted
+            return StoredPosition(*position(), epoch)
 
         def decided(verdict: Verdict | None) -> None:
             assert verdict is not None
-            done(None if verdict.committed else _refusal(verdict))
+            done(verdict)
 
-        self._write(lambda: position, decided, _NOT_WRITTEN)
+        self._write(make, decided, _NOT_WRITTEN if is_use else _RETRYABLE, is_use)
 
 
 def _first_position(definition: Sequence) -> StoredPosition:
@@ -458,6 +552,11 @@ def _end(definition: Sequence, block: ValueBlock, epoch: int) -> StoredPosition:
 def _options(definition: Sequence) -> tuple[int, int, int, bool]:
     """Return the options that determine which values follow."""
     return definition.increment, definition.minimum, definition.maximum, definition.cycle
+
+
+def changes_values(before: Sequence, after: Sequence) -> bool:
+    """Check whether a new definition changes which values follow."""
+    return (before.generation, _options(before)) != (after.generation, _options(after))
 
 
 def refuse_rewinding(committed: object, draft: object) -> None:
@@ -518,6 +617,17 @@ class SequenceAllocator:
         self.node = node
         self.clock = clock
         self._states: dict[tuple[int, int], SequenceState] = {}
+        self._polled_ts = node.view.snapshot
+
+    def poll(self) -> None:
+        """Give back a block that another node has recalled. Call this once a second."""
+        view, since = self.node.view, self._polled_ts
+        self._polled_ts = view.snapshot
+        recall = view.store.version_if_changed(_RECALL_KEY, since, view.snapshot) if self._states else None
+        if recall is not None and recall[0] > since:
+            for state in self._states.values():
+                if state.key == recall[1] and state.is_exact:
+                    state.invalidate(self.node.next_transaction_id(), lambda _: None)  # the other node stops waiting
 
     def session(self, task: SuspendableTask) -> SessionSequences:
         """Create the per-session sequence state for a session whose statements run as `task`."""
@@ -535,10 +645,13 @@ class SequenceAllocator:
             state.redefine(definition)
         return state
 
+    def peek(self, definition: Sequence) -> SequenceState:
+        """Return the sequence's state without adopting `definition`, which may be an old one."""
+        return self._states.get((definition.oid, definition.generation)) or SequenceState(definition, self)
+
     def position(self, definition: Sequence) -> StoredPosition:
-        """Return the sequence's last_value and is_called, without adopting `definition`, which may be an old one."""
-        state = self._states.get((definition.oid, definition.generation))
-        return (state or SequenceState(definition, self)).position
+        """Return the sequence's last_value and is_called."""
+        return self.peek(definition).position
 
     def last_value(self, definition: Sequence) -> int | None:
         """Return the last value issued (pg_sequences.last_value), or None if there is none yet."""
@@ -581,11 +694,11 @@ class TemporarySequence:
         self.definition = definition
         self.position = _first_position(definition)
 
-    def next_value(self, task: SuspendableTask) -> int:
+    def next_value(self, task: SuspendableTask | None) -> int:
         """Return the next value."""
         return self.next_run(1, task).first
 
-    def next_run(self, count: int, task: SuspendableTask) -> ValueRun:
+    def next_run(self, count: int, task: SuspendableTask | None) -> ValueRun:
         """Take at least one and at most `count` consecutive values. This never waits."""
         definition = self.definition
         block = next_value_block(definition, self.position, count)
@@ -606,7 +719,7 @@ class TemporarySequence:
         """Return True: a temporary sequence never waits."""
         return True
 
-    def set_value(self, value: int, is_called: bool, done: Callable[[SqlError | None], None]) -> None:
+    def set_value(self, value: int, is_called: bool, has_drawn: bool, done: Callable[[SqlError | None], None]) -> None:
         """Perform setval, and call `done` with None."""
         self.position = StoredPosition(value, is_called)
         done(None)
@@ -617,9 +730,16 @@ TEMPORARY_STATES_MAX = 100
 
 
 class SessionSequences:
-    """One session's implementation of nextval, setval, currval and lastval."""
+    """One session's implementation of nextval, setval, currval and lastval.
 
-    __slots__ = ("_allocator", "_first_private_oid", "_last", "_task", "_temporary", "_values", "drawn")
+    Attributes:
+        lock: Called with (OID, catalog) before the session writes a sequence's row. It waits for DDL on the sequence,
+            and returns the catalog to use then.
+    """
+
+    __slots__ = (
+        "_allocator", "_first_private_oid", "_last", "_redrawn", "_task", "_temporary", "_values", "drawn", "lock",
+    )  # fmt: skip
 
     def __init__(self, allocator: SequenceAllocator, task: SuspendableTask) -> None:
         self._allocator = allocator
@@ -629,6 +749,8 @@ class SessionSequences:
         self.drawn: list[Callable[[], None]] | None = None  # During an attempt, callbacks that return its values
         self._temporary: dict[tuple[int, int], TemporarySequence] = {}
         self._first_private_oid = FIRST_TEMPORARY_OID
+        self._redrawn = (0, 0)
+        self.lock: Callable[[int, Catalog], Catalog] = lambda oid, catalog: catalog
 
     def make_private(self) -> None:
         """Treat every sequence as temporary: the session continues it in a copy, which no other session sees."""
@@ -660,7 +782,10 @@ class SessionSequences:
         definition = _definition(oid, catalog)
         state = self._allocator.state(definition) if oid < self._first_private_oid else self.state(definition)
         if self.drawn is None:
-            value = state.next_value(self._task)
+            try:
+                value = state.next_value(None)
+            except _NoValues:
+                return self.next_run(oid, 1, catalog).first
         else:
             if not state.has_values(1):
                 self._task.abandon_attempt()
@@ -673,7 +798,10 @@ class SessionSequences:
 
     def next_run(self, oid: int, count: int, catalog: Catalog) -> ValueRun:
         """Return up to `count` values of nextval(oid) for a forked worker, which later reports back with `used`."""
-        run = self.state(_definition(oid, catalog)).next_run(count, self._task)
+        try:
+            run = self.state(_definition(oid, catalog)).next_run(count, None)
+        except _NoValues:
+            run = self.state(_definition(oid, self.lock(oid, catalog))).next_run(count, self._task)
         self._values[oid] = run.first + (run.length - 1) * run.increment
         self._last = oid
         return run
@@ -713,18 +841,60 @@ class SessionSequences:
         if self.drawn is not None:
             self._task.abandon_attempt()
         definition = _definition(oid, catalog)
+        if self.is_shared(oid):
+            definition = _definition(oid, self.lock(oid, catalog))
         if not definition.minimum <= value <= definition.maximum:
             raise SqlError(
                 "22003",
                 f'setval: value {value} is out of bounds for sequence "{definition.name}" '
                 f"({definition.minimum}..{definition.maximum})",
             )
-        self._set_and_wait(definition, value, is_called)
+        self._wait_for(partial(self.state(definition).set_value, value, is_called, oid in self._values))
         if is_called:
             self._values[oid] = value
         return value
 
-    def _set_and_wait(self, definition: Sequence, value: int, is_called: bool) -> None:
+    def is_shared(self, oid: int) -> bool:
+        """Check whether other sessions draw from the same sequence."""
+        return oid < self._first_private_oid
+
+    def should_draw_again(self, oid: int, value: int, catalog: Catalog) -> bool:
+        """Check whether the range from currval to the `value` of a setval has other nodes' values.
+
+        If so, the next value comes after all of theirs. The answer is True only once for each currval.
+        """
+        drawn = self._values.get(oid)
+        if drawn is None or not self.is_shared(oid) or self._redrawn == (oid, drawn) or self.drawn is not None:
+            return False
+        self._redrawn = oid, drawn
+        return self._allocator.state(_definition(oid, catalog)).leave_block_before(drawn, value)
+
+    def prepare_change(self, committed: Sequence, changed: Sequence) -> bytes | None:
+        """Invalidate all blocks before DDL changes which values follow.
+
+        Return the key to check at COMMIT, or None if values that others draw until then cannot contradict the change.
+        """
+        state, epoch = self._allocator.peek(committed), 0
+        last, is_called, _ = state.position
+        restarts = changed.generation != committed.generation
+        if not (restarts or changed.minimum <= last <= changed.maximum or state.is_exact or not is_called):
+            self._recall(state)
+        if state.has_row or not restarts:
+            epoch = self._allocator.node.next_transaction_id()
+            self._wait_for(partial(state.invalidate, epoch))
+        is_narrower = changed.minimum > committed.minimum or changed.maximum < committed.maximum
+        return usage_key(committed, epoch) if restarts or is_narrower else None
+
+    def _recall(self, state: SequenceState) -> None:
+        """Ask the node with the newest block to give it back. If that node has crashed, the values count as used."""
+        node, before = self._allocator.node, state.position
+        write = (_RECALL_KEY, state.key, int(WriteKind.UNCHECKED))
+        node.journal.propose(Proposal(node.next_transaction_id(), node.view.snapshot, [write]), lambda _: None)
+        for _ in range(RECALL_CHECK_COUNT):
+            if state.position == before:
+                _wait(self._task, [])
+
+    def _wait_for(self, write: Callable[[Callable[[SqlError | None], None]], None]) -> None:
         ends: list[SqlError | None] = []
         waiting: list[Callable[[], None]] = []
 
@@ -732,7 +902,7 @@ class SessionSequences:
             ends.append(error)
             _call(waiting)
 
-        self.state(definition).set_value(value, is_called, done)
+        write(done)
         while not ends:
             _wait(self._task, waiting)
         if ends[0] is not None:

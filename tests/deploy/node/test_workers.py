@@ -17,7 +17,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import psutil
@@ -38,6 +38,7 @@ from loadtest.postgresql import client
 from loadtest.target import Target, free_port
 from tests.cluster.test_derived_indexes import NEW_FORMAT
 from tests.cluster.test_erasure import DELETIONS, HISTORY, SETTINGS, Markers, erase
+from tests.deploy.fleet.fleets import boreal
 from tests.deploy.keys.places import key_file, mounted_disk
 from tests.deploy.node.test_iam import ENDPOINT, sign
 from tests.server import ScaleOut, Server, start_together
@@ -251,6 +252,89 @@ def test_sequence_values_are_unique_and_follow_setval(each: list[Connection]) ->
     for setter, user in itertools.permutations(each, 2):
         setter.execute("SELECT setval('s', 100000)")
         assert value(user, "SELECT nextval('s')") == 100001
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ"])
+@pytest.mark.parametrize("count", [9, 40, 500])
+def test_setval_reserves_a_range_that_no_process_issues(each: list[Connection], begin: str, count: int) -> None:
+    for setter, other in itertools.permutations(each[:2]):
+        setter.execute("DROP SEQUENCE IF EXISTS ranged; CREATE SEQUENCE ranged")
+        drawn = [value(one, "SELECT nextval('ranged')") for one in (setter, other)]
+        setter.execute(begin.encode())
+        last = value(setter, "SELECT setval('ranged', nextval('ranged') + %s)", count)
+        setter.execute("COMMIT")
+        assert isinstance(last, int)
+        drawn += range(last - count, last + 1)
+        for one in (setter, other):
+            drawn += [row[0] for row in one.execute("SELECT nextval('ranged') FROM generate_series(1, 70)")]
+        assert len(set(drawn)) == len(drawn)
+
+
+def test_new_bounds_count_only_the_values_that_were_issued(each: list[Connection]) -> None:
+    each[0].execute("CREATE SEQUENCE bounded")
+    assert value(each[1], "SELECT nextval('bounded')") == 1
+    for _ in range(20):  # on a busy machine, the other process may answer too late
+        with suppress(errors.InvalidParameterValue):
+            each[0].execute("ALTER SEQUENCE bounded MAXVALUE 3")
+            break
+        each[1].execute("SELECT setval('bounded', 1, false), nextval('bounded')")
+    assert [value(one, "SELECT nextval('bounded')") for one in each[:2]] == [2, 3]
+
+
+SEQUENCE_CHANGES = {
+    "ALTER SEQUENCE drawn_id_seq RESTART 2": 2,
+    "ALTER TABLE drawn ALTER id RESTART 7": 7,
+    "TRUNCATE drawn RESTART IDENTITY": 1,
+}
+DRAWN = "DROP TABLE IF EXISTS drawn; CREATE TABLE drawn (id int GENERATED ALWAYS AS IDENTITY)"
+DRAW = "SELECT nextval('drawn_id_seq')"
+
+
+@pytest.mark.parametrize(("change", "first"), SEQUENCE_CHANGES.items())
+def test_nextval_waits_for_an_open_restart(each: list[Connection], change: str, first: int) -> None:
+    for changer, user in [each[:2], each[1::-1], each[1:]]:
+        user.execute(DRAWN)
+        assert value(user, DRAW) == 1
+        changer.execute(f"BEGIN; {change}".encode())
+        with pytest.raises(errors.LockNotAvailable):
+            user.execute(f"SET lock_timeout = 20; {DRAW}".encode())
+        with ThreadPoolExecutor() as threads:
+            waiting = threads.submit(value, user, DRAW)
+            time.sleep(0.05)
+            changer.execute("COMMIT")
+            assert [waiting.result(), value(user, DRAW)] == [first, first + 1]
+
+
+@pytest.mark.parametrize("change", [*SEQUENCE_CHANGES, "ALTER SEQUENCE drawn_id_seq MAXVALUE 1000"])
+def test_an_optimistic_change_conflicts_only_with_the_draws_of_others(each: list[Connection], change: str) -> None:
+    changer, other = each[:2]
+    for earlier, later in itertools.product([None, changer, other], repeat=2):
+        changer.execute(DRAWN)
+        changer.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        for one, statement in ((earlier, DRAW), (changer, change), (later, DRAW)):
+            if one is not None:
+                one.execute(statement.encode())
+        with pytest.raises(errors.SerializationFailure) if later is other else nullcontext():
+            changer.execute("COMMIT")
+
+
+@pytest.mark.parametrize("command", ["branch", pytest.param("restore", marks=soak)])
+def test_a_copy_has_no_leases_or_locks_of_its_source(
+    node: Server, each: list[Connection], tmp_path: Path, command: str
+) -> None:
+    for number, one in enumerate(each):
+        one.execute("SELECT pg_advisory_lock(28, %s)", [number])
+    copy = Server(tmp_path, workers="2")
+    if command == "branch":
+        boreal("branch", copy.data, "--from", node.data)
+    else:
+        boreal("backup", tmp_path / "backup", "--data", node.data)
+        boreal("restore", tmp_path / "backup", "--data", copy.data)
+    for _ in range(1 if command == "branch" else 2):
+        with copy, sessions(copy, 2) as opened:
+            for one, number in itertools.product(opened, range(COUNT)):
+                assert value(one, "SELECT pg_try_advisory_xact_lock(28, %s)", number)
+    assert "Traceback" not in copy.log.read_text()
 
 
 def test_open_transactions_are_known_to_every_process(each: list[Connection]) -> None:

@@ -5,6 +5,7 @@ Method: sessions run on the in-process node of `ddl_node`, where no call blocks.
 
 from __future__ import annotations
 
+import itertools
 from pathlib import Path
 
 import pytest
@@ -111,6 +112,26 @@ def test_setval_takes_effect_on_all_nodes_immediately(session: TestSession) -> N
     assert values(other, 1) == [5001]
     assert values(session, 1)[0] > 5001
     assert int(other.execute("select last_value from s")[0][0] or 0) > 5001
+
+
+@pytest.mark.parametrize("increment", [1, -3])
+def test_a_step_forward_on_one_node_repeats_no_value_of_another(session: TestSession, increment: int) -> None:
+    """Enumerate four steps on two nodes. Each draws a value, and may skip some within its block or beyond it."""
+    session.execute(f"create sequence e increment {increment}")
+    [oid] = [each.oid for each in session.catalog.objects.values() if each.name == "e"]
+    for steps in itertools.product(itertools.product(range(2), (0, 9, 40)), repeat=4):
+        session.sequences.set_value(oid, 1 if increment > 0 else -1, False, catalog := session.catalog)
+        users, given = [SequenceAllocator(session.node).session(session) for _ in range(2)], list[int]()
+        for number, count in steps:
+            user = users[number]
+            first = user.next_value(oid, catalog)
+            while count and user.should_draw_again(oid, first + count * increment, catalog):
+                first = user.next_value(oid, catalog)
+            if count:
+                user.set_value(oid, first + count * increment, True, catalog)
+            given += range(first, first + (count + 1) * increment, increment)
+        given += [user.next_value(oid, catalog) for user in users for _ in range(2 * BLOCK_MIN)]
+        assert len(set(given)) == len(given), steps
 
 
 def test_setval_ends_a_reservation_that_another_node_makes_in_advance(session: TestSession) -> None:

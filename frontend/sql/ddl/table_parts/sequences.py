@@ -20,6 +20,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import without_repeats
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
+from frontend.sql.ddl.sequence_allocator import changes_values
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.types import oids
@@ -200,9 +201,11 @@ def new_generation(environment: DdlEnvironment) -> int:
 
 def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
     """Return the sequence record restarted from its START value. A new generation number resets its stored state."""
-    return msgspec.structs.replace(
+    changed = msgspec.structs.replace(
         sequence, generation=new_generation(environment), first=sequence.start, first_is_called=False
     )
+    environment.context.sequence_functions.prepare_sequence_change(sequence, changed)
+    return changed
 
 
 @executes(ast.CreateSequence)
@@ -244,7 +247,11 @@ def altered(environment: DdlEnvironment, sequence: Sequence, options: Items[ast.
     """
     changed = _with_options(environment, sequence, options, new=False)
     if any(option.name == "restart" for option in options):
-        return msgspec.structs.replace(changed, generation=new_generation(environment))
+        changed = msgspec.structs.replace(changed, generation=new_generation(environment))
+    if changes_values(sequence, changed):
+        environment.context.sequence_functions.prepare_sequence_change(sequence, changed)
+    if changed.generation != sequence.generation:
+        return changed
     last = environment.context.system.sequence_last_value(sequence)
     if last is None:
         return msgspec.structs.replace(changed, first=sequence.start if sequence.first is None else sequence.first)
