@@ -44,6 +44,7 @@ nav:
       - docs/guides/import.md
       - docs/guides/backups.md
       - docs/guides/lost-cluster.md
+      - docs/guides/old-images.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
       - docs/guides/console.md

@@ -3,6 +3,8 @@
     BorealError                deterministic = True   every replica gets the same error, and the node continues
       ├─ NodeFatal             deterministic = False  the node must stop: disk failure or a violated invariant
       │    ├─ CorruptData      a CRC, hash chain or format check failed
+      │    ├─ HistoryDiffers   the node and its peers have committed different transactions
+      │    ├─ DirectoryLost    the node's vote belongs to another data directory
       │    └─ MemberRemoved    the node is no longer a member of its cluster
       ├─ LinuxOnly                                    a feature is not available on this operating system
       └─ frontend.errors.SqlError                     an error reported to a client
@@ -31,6 +33,16 @@ class MemberRemoved(NodeFatal):
     """This node has been removed from the cluster and must stop."""
 
     sqlstate = "57P01"
+
+
+class HistoryDiffers(NodeFatal):
+    """This member and others have committed different transactions, because some have run from old disk images."""
+
+    next_step = "Keep all data directories, and follow docs/guides/old-images.md."
+
+
+class DirectoryLost(NodeFatal):
+    """This voter has another data directory than before, and must be removed and added again."""
 
 
 class RestartWanted(NodeFatal):

@@ -475,3 +475,11 @@ def decode_event(body: bytes | memoryview, previous_hash: bytes, own_hash: bytes
     event.previous_hash = previous_hash
     event.hash = own_hash
     return event
+
+
+class ChainEnd(msgspec.Struct, array_like=True, frozen=True):
+    """Where a history ends: its last event's position, end LSN (without a timeline's offset) and hash."""
+
+    position: int
+    lsn: int
+    hash: bytes

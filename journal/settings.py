@@ -8,6 +8,8 @@ from dataclasses import dataclass
 WINDOW_US_DEFAULT = 5 * 60 * 1_000_000
 BULK_KEYS_MAX_DEFAULT = 100_000
 
+AppliedBy = tuple[tuple[str, tuple[int, int]], ...]
+
 
 @dataclass(frozen=True)
 class ReplicaSettings:
@@ -78,6 +80,8 @@ class ReplicaSettings:
     """A monotonic time, in seconds, after which no earlier process of this member has run. Infinity if unknown. Leader
     leases are unsound if it is too early (journal/PROOFS.md).
     """
+    applied_by: AppliedBy = ()
+    """(member, (term, index)) of entries that members are known to have applied (`journal.runtime.histories`)."""
     fast_commit: bool = False
     """With three voters, a follower treats an entry as committed once it is durable on that follower
     (journal/PROOFS.md).

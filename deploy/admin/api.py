@@ -38,6 +38,7 @@ from journal.log.timelines import Timelines
 if TYPE_CHECKING:
     from deploy.data.checkpoints import Checkpoints
     from deploy.data.retention import Retention
+    from journal.event import ChainEnd
     from journal.runtime.replica import Replica
     from storage.ranges.placer import Placer
 
@@ -140,6 +141,12 @@ class RetentionOrder(msgspec.Struct, forbid_unknown_fields=True):
     """Request to change the age at which events are removed from the journal, until the node stops."""
 
     age_us: Annotated[int, msgspec.Meta(ge=1)]
+
+
+class Containment(msgspec.Struct):
+    """Response that tells whether the cluster has committed a history. None if the member no longer retains its end."""
+
+    is_contained: bool | None
 
 
 class LentCheckpoint(msgspec.Struct):
@@ -401,6 +408,12 @@ def send_erasure_request(directory: Path, order: ErasureOrder) -> ErasureStatus:
     """Send the request to the member running in `directory`. Raise ControlError if it is rejected, or there is none."""
     with _post(directory, "erasure", order, SECONDS_MAX + 5) as response:
         return msgspec.json.decode(response.read(), type=ErasureStatus)
+
+
+def fetch_containment(directory: Path, end: ChainEnd) -> Containment:
+    """Ask the member running in `directory` for the history that ends at `end`. Raise ControlError without a quorum."""
+    with _post(directory, "contains", end, SECONDS_MAX) as response:
+        return msgspec.json.decode(response.read(), type=Containment)
 
 
 def fetch_node_state(directory: Path) -> bytes:

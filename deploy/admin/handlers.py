@@ -21,6 +21,7 @@ from deploy.admin.api import (
     SECONDS_MAX,
     BranchPoint,
     CheckpointOrder,
+    Containment,
     Control,
     ControlAnswer,
     ControlError,
@@ -37,7 +38,7 @@ from deploy.data.checkpoints import LENT_MAX, CheckpointRefused
 from deploy.data.restored_ranges import map_writes
 from journal.callbacks import result_of
 from journal.configuration import Change, Member
-from journal.event import Outcome, Verdict
+from journal.event import ChainEnd, Outcome, Verdict
 from journal.runtime.replica import Replica
 
 FREE_SECONDS_MAX = 3.0
@@ -76,6 +77,7 @@ class AdminHandlers:
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
             web.post("/control/ranges", self._ranges),
+            web.post("/control/contains", self._contains),
             web.post("/control/retention", self._retention),
         ]
 
@@ -191,6 +193,17 @@ class AdminHandlers:
     async def _barrier(self, request: web.Request) -> web.Response:
         await self._decode_request(request, Inquiry)
         return _answer(NO_JOURNAL if self._control.replica is None else await _await_commits(self._control.replica))
+
+    async def _contains(self, request: web.Request) -> web.Response:
+        end = await self._decode_request(request, ChainEnd)
+        if (replica := self._control.replica) is None:
+            return _answer(NO_JOURNAL)
+        if refusal := await _await_commits(replica):
+            return _answer(refusal)
+        if replica.events.position < end.position <= replica.frontier.position:
+            return _answer("the node is still writing that event; try again later")
+        is_contained = end.position <= replica.frontier.position and replica.events.contains(end)
+        return web.Response(body=msgspec.json.encode(Containment(is_contained)))
 
     async def _commit(self, request: web.Request) -> web.Response:
         await self._decode_request(request, Inquiry)

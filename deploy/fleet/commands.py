@@ -16,7 +16,7 @@ from journal.remote.channel import Kind
 
 
 class HostStatus(msgspec.Struct):
-    """A host, as the one that answers sees it. It is `starting` until its clusters that are in use have caught up."""
+    """A host, as the one that answers sees it. It is `starting` until all its members have caught up."""
 
     host: Host
     state: Literal["up", "starting", "full", "stopping", "silent", "lost"]

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import shutil
 import socket
 import time
 from collections.abc import Callable, Collection, Sequence
 
-import msgspec
 from msgspec.structs import replace
 
-from deploy.admin.api import ControlError, fetch_node_state
 from deploy.config import ConfigError
 from deploy.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
+from deploy.fleet.comparison import Comparison, is_ready
 from deploy.fleet.control import Control
 from deploy.fleet.growth import Growth
 from deploy.fleet.identity import LINK, RELAY, host_contexts, own_host
@@ -25,6 +25,7 @@ from deploy.fleet.port import FleetPort
 from deploy.fleet.registry import MEMBERS, Registry
 from deploy.fleet.relay import Relay
 from deploy.fleet.repair import Repair
+from deploy.fleet.set_aside import SetAside
 from deploy.fleet.state import Changes, Host, State
 from deploy.fleet.tasks import Tasks
 from deploy.service.api import Calls
@@ -33,6 +34,7 @@ from deploy.service.lifecycle import Lifecycle
 from deploy.service.maintenance import Maintenance
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Destinations, Supervisor
+from journal.errors import HistoryDiffers
 from journal.remote.channel import Kind
 
 logger = logging.getLogger(__name__)
@@ -42,9 +44,12 @@ CATCH_UP_SECONDS_MAX = 3.0
 """How long a host that restarts looks for revocations that it has missed before it serves clients."""
 WAKING_SECONDS = 15.0
 """For this long, a node that wakes does not make its host `starting`, unless the host was that young itself."""
+CONNECT_SECONDS_MAX = 1.0
+"""How long it then waits for the remaining hosts, whose members may have more than its own."""
 JOIN_WARNING_SECONDS = 15.0
 _LISTED_MAX = 3
 _WARNINGS = Kind[bool, list[str]]("warnings")
+_DIFFERENCES = Kind[bool, list[str]]("differences")
 _IS_READY = Kind[bool, bool]("is ready")
 
 
@@ -90,6 +95,8 @@ class FleetHost:
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
         self._repair = Repair(settings, control, links, tasks, store, supervisor)
+        self._comparison = Comparison(state, links, tasks, store, supervisor)
+        self._set_aside = SetAside(state, links, tasks, store, supervisor)
         self._registry = Registry(settings, control, links, store)
         self.calls: Calls = self._registry
         loads = Loads(links, tasks, supervisor)
@@ -104,6 +111,7 @@ class FleetHost:
         links.serve(DRAIN, self._drain)
         links.serve(PUBLISH, self._publish_now)
         links.serve(_WARNINGS, self._warnings)
+        links.serve(_DIFFERENCES, self._differences)
         links.serve(_IS_READY, self._is_ready)
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         control.on_rows.append(lambda _: self._connect())
@@ -118,10 +126,13 @@ class FleetHost:
             return name in state.hosts and links.present[name].applied_version >= newest
 
         await links.wait_until(lambda: len(links.present) >= min(len(state.hosts), 2), CATCH_UP_SECONDS_MAX)
+        await links.wait_until(lambda: links.present.keys() >= state.hosts.keys(), CONNECT_SECONDS_MAX)
         seconds_max = CATCH_UP_SECONDS_MAX if name in state.hosts else JOIN_WARNING_SECONDS
         while not await links.wait_until(is_current, seconds_max) and name not in state.hosts:
             reason = "its system cluster has not answered" if len(links.present) > 1 else links.problem
             logger.warning("waiting to join the fleet: %s", reason or "no seed has answered")
+        with contextlib.suppress(TimeoutError, Unavailable):  # it continues in the background
+            await asyncio.wait_for(self._comparison.compare(), CATCH_UP_SECONDS_MAX)
         self._relay.caught_up.set()
 
         def is_complete() -> bool:
@@ -168,10 +179,16 @@ class FleetHost:
 
     async def _publish(self) -> None:
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
-        self._links.announce(failing=self._nodes.failing(self._maintenance.damaged), locked=self._nodes.locked())
+        self._announce_failures()
         self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
         if self._state.version:
             await self._control.change(self._changes)
+
+    def _announce_failures(self) -> None:
+        nodes = self._nodes
+        self._links.announce(
+            failing=nodes.failing(self._maintenance.damaged), locked=nodes.locked(), unfit=nodes.unfit()
+        )
 
     async def _publish_now(self, _: bool) -> list[str]:
         await self._publish()
@@ -197,34 +214,46 @@ class FleetHost:
     async def _warnings(self, _: bool) -> list[str]:
         locked = sorted(self._nodes.locked())
         keys = [f"the KMS key of {len(locked)} cluster(s) is inaccessible, such as {locked[0]}"] if locked else []
+        if kept := self._set_aside.unknown():
+            keys.append(
+                f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
+                f"{kept[0]}; delete them unless hosts have run from old disk images"
+            )
         return self._maintenance.warnings + keys
 
+    async def _differences(self, _: bool) -> list[str]:
+        found = [f"{each} has changes that the fleet has lost" for each in self._state.all_set_aside()]
+        if kept := self._set_aside.differing():
+            found.append(f"{len(kept)} member(s) have commits that their clusters lack, such as {kept[0]}")
+        if self._control.differs_from:
+            found.append(f"its copy of the fleet's state differs from that of host {self._control.differs_from}")
+        return [f"host {self._own.name}: {each}. {HistoryDiffers.next_step}" for each in found]
+
     async def _is_ready(self, _: bool) -> bool:
-        """Check whether all nodes on this host that should run have a quorum and have caught up."""
+        """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
+        if not await self._comparison.is_current():
+            return False
+        self._announce_failures()  # a member that was behind may have failed just now
         for identifier, since in self._nodes.held.items():
             if since > max(self._started_at + WAKING_SECONDS, time.monotonic() - WAKING_SECONDS):
                 continue  # on a busy host, some cluster is always waking
             if identifier in self._supervisor.locked:
                 continue
-            try:
-                picture = await asyncio.to_thread(fetch_node_state, self._store.directory(identifier) / DATA_NAME)
-                is_ready = msgspec.json.decode(picture)["status"]["ready"]
-            except (ControlError, LookupError, RecursionError, TypeError, ValueError):  # the answer may be forged
-                is_ready = False
-            if not is_ready and identifier in self._nodes.held:
+            if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
                 return False
         return True
 
-    async def _host_status(self, host: Host) -> HostStatus:
+    async def _host_status(self, host: Host, problems: list[str]) -> HostStatus:
         status = HostStatus(host, "up", self._state.node_counts[host.name])
         try:
-            is_ready = await self._links.call(host.name, _IS_READY, True)
+            has_caught_up = await self._links.call(host.name, _IS_READY, True)
             status.warnings = await self._links.call(host.name, _WARNINGS, True)
+            problems += await self._links.call(host.name, _DIFFERENCES, True)
         except Unavailable:
-            is_ready = False
+            has_caught_up = False
         if (presence := self._links.present.get(host.name)) is None:
             status.state = "lost" if host.name in self._repair.lost else "silent"
-        elif presence.is_stopping or not is_ready:
+        elif presence.is_stopping or not has_caught_up:
             status.state = "stopping" if presence.is_stopping else "starting"
         elif not presence.has_space or status.node_count >= host.nodes_max:
             status.state = "full"
@@ -237,7 +266,7 @@ class FleetHost:
         except Unavailable as error:
             problems.append(str(error))
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
-        hosts = await asyncio.gather(*map(self._host_status, ordered))
+        hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
         locked = {key for presence in links.present.values() for key in presence.locked}

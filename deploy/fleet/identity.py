@@ -16,7 +16,7 @@ import msgspec
 from deploy import VERSION
 from deploy.certificates import derive_secret, issue_derived, peer_contexts
 from deploy.config import ConfigError
-from deploy.fleet.state import GENERATION_SHIFT, Changes, Host, Node, Placement, Slot, State
+from deploy.fleet.state import DIGEST_KEY, GENERATION_SHIFT, Changes, Host, Node, Placement, Slot, State
 from deploy.service.clusters import SYSTEM
 from deploy.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKeys
@@ -103,7 +103,7 @@ async def found(settings: ServiceSettings) -> None:
         changes: Changes = {("host", host.name): host, ("placement", SYSTEM): system}
         changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
         version = generation << GENERATION_SHIFT
-        kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1)]
+        kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1) if row.key != DIGEST_KEY]
         await state.apply(kept + state.encode(version, changes))
     if is_new:
         pending.rename(settings.fleet_key_file)

@@ -45,6 +45,8 @@ class Presence(msgspec.Struct, frozen=True):
         version, applied_version: That of its copy of the state, and that which its records and access keys reflect.
         demanded: The placements whose nodes must all run, because one on this host has demand.
         failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
+        unfit: (placement, number) of the failing members whose files the other members reject for good.
+        digest: That of its copy of the state at `version`, or 0 if unknown.
         locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
         is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
         hears: The hosts that it is connected to.
@@ -63,6 +65,8 @@ class Presence(msgspec.Struct, frozen=True):
     failing: frozenset[str] = frozenset()
     locked: frozenset[str] = frozenset()
     is_outdated: bool = False
+    unfit: frozenset[tuple[str, int]] = frozenset()
+    digest: int = 0
 
     @property
     def has_space(self) -> bool:

@@ -20,11 +20,12 @@ from deploy.fleet.placement import new_placement, with_node
 from deploy.fleet.registry import MEMBERS
 from deploy.fleet.state import Changes, Host, Node, Placement, Row, Slot
 from deploy.fleet.tasks import EXPECTED, Tasks
-from deploy.service.clusters import SYSTEM, Cluster, ClusterStore, Membership, cluster_of, new_identifier
+from deploy.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore, Membership, cluster_of, new_identifier
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.settings import ServiceSettings
 from deploy.service.streams import StreamReport
 from deploy.service.supervisor import Supervisor
+from deploy.service.wake_file import DIFFERS_NAME
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from journal.remote.channel import Kind
 
@@ -117,6 +118,11 @@ class LocalNodes:
         records = filter(None, map(self._store.get, self._supervisor.failing | damaged))
         members = [each for each in records if each.membership is not None and each.membership.is_member]
         return frozenset(self._unapplied.union(each.placement for each in members))
+
+    def unfit(self) -> frozenset[tuple[str, int]]:
+        """Return `Presence.unfit`."""
+        records = filter(None, map(self._store.get, self._supervisor.unfit))
+        return frozenset((each.placement, each.membership.number) for each in records if each.membership is not None)
 
     def locked(self) -> frozenset[str]:
         """Return `Presence.locked`."""
@@ -242,7 +248,7 @@ class LocalNodes:
                     wanted.pop(identifier, None)
                     continue
                 async with store.lock(identifier):
-                    await self._lifecycle.discard(identifier)
+                    await self._lifecycle.discard(identifier, keeps_files=self._may_have_more(old, placement))
                 present.remove(identifier)
         for record in wanted.values():
             async with store.lock(record.identifier):
@@ -250,6 +256,15 @@ class LocalNodes:
             present.add(record.identifier)
         if not present:
             del self._identifiers[key]
+
+    def _may_have_more(self, old: Cluster, placement: Placement | None) -> bool:
+        """Check whether a removed node may have commits that its cluster lacks."""
+        directory = self._store.directory(old.identifier)
+        if (directory / DIFFERS_NAME).exists():
+            return True
+        # No client has used a copy that has failed, and `State` keeps what a member of the system cluster knew.
+        is_needed = placement is not None and bool(placement.nodes) and placement.key != SYSTEM
+        return is_needed and (old.membership is None or old.membership.is_member) and (directory / DATA_NAME).exists()
 
     def _drain(self, key: str, identifier: str) -> None:
         """Stop a node, and apply its placement again. Its tenant can make that slow, so no revocation waits for it."""
@@ -283,7 +298,9 @@ class LocalNodes:
         if is_single and not membership.is_founder:
             raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
         await self._store.save(new)
-        if is_single:
+        # A founder adds members one at a time, so one that learns of two together may be an old disk image.
+        was_alone = old is not None and old.membership is not None and len(old.membership.members) == 1
+        if is_single or (was_alone and membership.is_founder and len(membership.members) > 2):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
         self._lifecycle.follow(old, new)
 

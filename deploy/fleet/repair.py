@@ -1,6 +1,6 @@
 """Replaces the members on lost and draining hosts, and wakes the clusters that need it.
 
-    plan ─▶ joining ──add, catch up, promote──▶ member          plan ─▶ leaving ──remove──▶ gone, and its files erased
+    plan ─▶ joining ──add, catch up, promote──▶ member          plan ─▶ leaving ──remove──▶ gone (`set_aside`)
 
 Each placement is the task of its *steward*: the first host that has a working full member of it. Two hosts may both
 believe that they are. That is safe, because plans are transactions, and each step can be repeated.
@@ -124,7 +124,14 @@ class Repair:
         period = (now // WAKE_PERIOD_SECONDS, set(filter(links.is_up, links.present)), set(self._failing_since))
         if period != self._period:
             self._period, self._wake_counts = period, Counter()
-        inputs = (own, capacity.open, capacity.unwanted, period, self._broken)
+        inputs = (
+            own,
+            capacity.open,
+            capacity.unwanted,
+            period,
+            self._broken,
+            [each.unfit for each in links.present.values()],
+        )
         if inputs == self._settled or own.is_stopping:
             return
         due = [key for key, each in self._state.placements.items() if self._is_due(each, capacity)]
@@ -173,14 +180,26 @@ class Repair:
         """
         supervisor, count = self._supervisor, self._wake_counts[placement.key]
         node = next((each for each in placement.nodes if each.host == self._links.name), None)
-        if node is None or node.identifier in supervisor.demanded:
+        if node is None or node.identifier in supervisor.demanded or node.identifier in supervisor.unfit:
             return None
         if self._is_reachable(placement):
             return node if count < CATCH_UPS_MAX and supervisor.has_lagging_peers(node.identifier) else None
         takes_over = self.steward(placement) is not None and supervisor.has_jobs(node.identifier)
         return node if not count and (takes_over or node.identifier in supervisor.failing) else None
 
+    def _unfit(self, placement: Placement) -> Node | None:
+        """Return a node that can never run again, if a majority of the members can."""
+        links, members = self._links, [node for node in placement.nodes if node.state == "member"]
+        for node in placement.nodes:
+            if links.is_up(node.host) and (placement.key, node.number) in links.present[node.host].unfit:
+                return node if 2 * sum(links.can_run(each.host, placement) for each in members) > len(members) else None
+        return None
+
     def _planned(self, placement: Placement, capacity: Capacity) -> Placement:
+        if (unfit := self._unfit(placement)) is not None:
+            # It counts for nothing, so it can leave first. Its own host can then take its successor.
+            nodes = [replace(node, state="leaving") if node == unfit else node for node in placement.nodes]
+            return replace(placement, nodes=tuple(nodes))
         broken = [node.host for node in placement.nodes if (node.host, placement.key) in self._broken]
         # If several members fail, the cause is probably not in their files.
         return plan(

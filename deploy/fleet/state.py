@@ -3,6 +3,9 @@
 The state is a set of rows. Each commit has the next version, and stamps it on the rows that it changes. A deleted row
 stays with an empty body, so that a host can tell a deletion from a row that it has never heard of. A copy always equals
 the state as of some commit, so a host can catch up from any other host.
+
+A system cluster that has run from old disk images uses versions a second time. Each commit therefore also writes a
+digest of all other rows, which shows whether later rows continue a given copy.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import hashlib
 import sqlite3
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -28,6 +32,8 @@ FILE_NAME = "fleet.db"
 GENERATION_SHIFT = 30
 """The bits of a version above these are the Unix time at which the system cluster was founded or recovered."""
 PAGE_ROWS = 100
+DIGEST_KEY = "digest/"
+_SET_ASIDE_PREFIX = f"{FILE_NAME}.set-aside-"
 
 
 class Host(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,6 +129,32 @@ class Row(NamedTuple):
     body: str
 
 
+class Digest:
+    """A 64-bit hash (`value`) of a set of rows, in which a later row replaces one with the same key."""
+
+    def __init__(self, rows: Sequence[Row] = ()) -> None:
+        self.value = 0
+        self._hashes: dict[str, int] = {}
+        self.add(rows)
+
+    def add(self, rows: Sequence[Row]) -> None:
+        """Add rows, oldest first."""
+        self.value = self.value_with(rows)
+        self._hashes |= _hashes(rows)
+
+    def value_with(self, rows: Sequence[Row]) -> int:
+        """Return the value that `add` would give."""
+        value = self.value
+        for key, new in _hashes(rows).items():
+            value ^= self._hashes.get(key, 0) ^ new
+        return value
+
+
+def _hashes(rows: Sequence[Row]) -> dict[str, int]:
+    hashed = [row for row in rows if row.key != DIGEST_KEY]
+    return {row.key: int.from_bytes(hashlib.sha256("\0".join(map(str, row)).encode()).digest()[:8]) for row in hashed}
+
+
 class State:
     """This host's copy. The constructor reads it. Failures of the disk raise `sqlite3.Error`.
 
@@ -134,6 +166,7 @@ class State:
 
     def __init__(self, directory: Path, fleet_key: bytes) -> None:
         self.version = 0
+        self.digest = Digest()
         self._directory = directory
         self.hosts: dict[str, Host] = {}
         self.clusters: dict[str, Cluster] = {}
@@ -174,35 +207,64 @@ class State:
         """Return the rows that follow (version, key) in that order. A `count_max` of -1 means all."""
         return await asyncio.wrap_future(self._thread.submit(self._read, version, key, count_max))
 
+    def is_continued_by(self, rows: Sequence[Row]) -> bool:
+        """Check whether the argument of `apply` comes from a state that once equaled this copy, or from a recovery."""
+        version = rows[-1].version
+        stated = [row.body for row in rows if (row.version, row.key) == (version, DIGEST_KEY)]
+        return not (stated and self.has_generation_of(version)) or stated[0] == str(self.digest.value_with(rows))
+
+    def has_generation_of(self, version: int) -> bool:
+        """Check whether a version is from the same system cluster as this copy."""
+        return version >> GENERATION_SHIFT == self.version >> GENERATION_SHIFT
+
+    async def set_aside(self, rows: Sequence[Row]) -> Path:
+        """Move this copy to another file, which is returned, and replace it with the rows of a whole state."""
+        kept = self._directory / f"{_SET_ASIDE_PREFIX}{self.digest.value:016x}"
+        await self._replace(rows, kept)
+        return kept
+
+    def all_set_aside(self) -> list[Path]:
+        """Return the files of `set_aside` that no operator has removed yet."""
+        return sorted(self._directory.glob(_SET_ASIDE_PREFIX + "?" * 16))
+
     async def apply(self, rows: Sequence[Row]) -> None:
         """Durably apply all rows between this copy's version and a later one, oldest first. Calls must not overlap."""
         generation = rows[-1].version >> GENERATION_SHIFT
         rows = [row for row in rows if row.version >> GENERATION_SHIFT == generation]
-        await asyncio.wrap_future(self._thread.submit(self._write, rows, generation))
-        if generation != self.version >> GENERATION_SHIFT:  # a recovery has stamped every row that it knew
-            for each in (*self._tables.values(), self.node_counts):
-                each.clear()
-            self.deleted.clear()
+        if (earlier := self.version >> GENERATION_SHIFT) in (0, generation):
+            await asyncio.wrap_future(self._thread.submit(self._write, rows, None))
+            self._remember(rows)
+        else:  # a recovery has stamped every row that it knew, but this copy may know more
+            await self._replace(rows, self._directory / f"{FILE_NAME}.{earlier}")
+
+    async def _replace(self, rows: Sequence[Row], kept: Path) -> None:
+        await asyncio.wrap_future(self._thread.submit(self._write, rows, kept))
+        for each in (*self._tables.values(), self.node_counts):
+            each.clear()
+        self.deleted.clear()
+        self.digest = Digest()
         self._remember(rows)
 
     def _read(self, version: int, key: str, count_max: int) -> list[Row]:
         query = "SELECT * FROM records WHERE (version, key) > (?, ?) ORDER BY version, key LIMIT ?"
         return [Row(*each) for each in self._file.execute(query, (version, key, count_max))]
 
-    def _write(self, rows: Sequence[Row], generation: int) -> None:
-        if (earlier := self.version >> GENERATION_SHIFT) not in (0, generation):  # it may know more than the recovery
-            with contextlib.closing(sqlite3.connect(self._directory / f"{FILE_NAME}.{earlier}")) as kept:
-                self._file.backup(kept)
+    def _write(self, rows: Sequence[Row], kept: Path | None) -> None:
+        """Store rows. If `kept` is given, first move all present rows to that file."""
         with self._file:
-            self._file.execute("DELETE FROM records WHERE version < ?", (generation << GENERATION_SHIFT,))
+            if kept is not None:
+                with contextlib.closing(sqlite3.connect(kept)) as copy:
+                    self._file.backup(copy)
+                self._file.execute("DELETE FROM records")
             self._file.executemany("REPLACE INTO records VALUES (?, ?, ?)", rows)
 
     def _remember(self, rows: Sequence[Row]) -> None:
+        self.digest.add(rows)
         for row in rows:
             self.version = row.version
             table, _, name = row.key.partition("/")
             if (records := self._tables.get(table)) is None:
-                continue  # a later release has added the table
+                continue  # the digest, or a table that a later release has added
             if isinstance(old := records.pop(name, None), Placement):
                 self.node_counts.subtract(node.host for node in old.all_nodes)
             if row.body:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from deploy.backup.status_file import BackupRecord, key_warning
 from deploy.data.disk_space import DISK_FREE_MIN, is_low
+from journal.errors import HistoryDiffers
 
 if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus
@@ -49,6 +50,9 @@ def problems_of(
         certificates: Expiry times by setting name, in seconds since the Unix epoch.
         backup: Status of this node's last backup, if there is one.
     """
+    for member in status.cluster.members if status.cluster is not None else ():
+        if member.differs:
+            yield f"{member.name} and this node have committed different transactions. {HistoryDiffers.next_step}"
     if status.waiting_for:
         yield f"This node is not ready. It is waiting for {status.waiting_for}."
     yield from _of_space(status)

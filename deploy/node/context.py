@@ -20,6 +20,7 @@ from deploy.node.worker_messages import Setup
 from journal.environment import Environment
 from journal.errors import BorealError
 from journal.remote.channel import Endpoint
+from journal.settings import AppliedBy
 
 RESTART_SECONDS = 60.0
 
@@ -36,7 +37,7 @@ class NodeContext:
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
         peer_tls: The contexts for accepting and for opening connections to other nodes, or None for plain TCP.
-        stopped_at: See `ReplicaSettings.stopped_at`.
+        stopped_at, applied_by: See `ReplicaSettings`.
         needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
     """
 
@@ -57,6 +58,7 @@ class NodeContext:
         self.retention_us = round(config.retention.retention_hours * HOUR_US)
         self.memory = MemoryGuard(config.limits.memory_bytes)
         self.stopped_at = float("inf")
+        self.applied_by: AppliedBy = ()
         self.needs_leader = asyncio.Event()
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)

@@ -83,7 +83,9 @@ class Member(JournalPart):
             closing.callback(following.close)
         replica = self.replica = Replica(
             context.environment,
-            replace(replica_settings(config, context.disk), stopped_at=context.stopped_at),
+            replace(
+                replica_settings(config, context.disk), stopped_at=context.stopped_at, applied_by=context.applied_by
+            ),
             address=config.node.peer_address,
             peers=config.node.peers,
             server_tls=context.peer_tls[0],
@@ -302,6 +304,8 @@ class Member(JournalPart):
             status.waiting_for = f"{DISK_SPACE}, and has stopped following the leader"
         elif not readiness.has_majority:
             status.waiting_for = f"a majority of the members: {readiness.reason or 'no answer'}"
+            if lacking := replica.histories.waiting_for:
+                status.waiting_for += f"; and for {lacking}"
         if names := replica.members.turned_away_by:
             status.waiting_for = f"{', '.join(names)} to accept {status.name} as a member (it may have been removed)"
         status.cluster = replica.report(has_majority=self.has_joined)

@@ -87,6 +87,7 @@ from journal.environment import Environment, FixedClockError, Network
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica
+from journal.settings import AppliedBy
 from journal.system import resident_bytes
 from storage.view import StorageView
 
@@ -200,20 +201,20 @@ class Node:
         """Return the PostgreSQL port, or 0 if the node runs no SQL or is starting."""
         return self.sql.port if self.sql is not None else 0
 
-    async def start(self, stopped_at: float = math.inf) -> None:
+    async def start(self, stopped_at: float = math.inf, applied_by: AppliedBy = ()) -> None:
         """Start all components and return when clients can connect. On failure, undo the partial startup.
 
         A member waits up to `join_seconds` for the others and then continues without them. It rejects strong reads and
         writes until a quorum is available.
 
         Args:
-            stopped_at: See `ReplicaSettings.stopped_at`.
+            stopped_at, applied_by: See `ReplicaSettings`.
 
         Raises:
             BorealError: For example, the data directory is in use, the journal is damaged, or TLS files are invalid.
             OSError: A port is in use.
         """
-        self._context.stopped_at = stopped_at
+        self._context.stopped_at, self._context.applied_by = stopped_at, applied_by
         asyncio.get_running_loop().set_exception_handler(self._on_loop_exception)
         try:
             await self._start()

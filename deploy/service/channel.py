@@ -19,6 +19,7 @@ from deploy.confinement import Confinement
 from deploy.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
+from journal.settings import AppliedBy
 
 BUSY_SHARES = (0.3, 0.7)
 """A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
@@ -34,7 +35,7 @@ class Start(msgspec.Struct, frozen=True):
     Attributes:
         has_demand: False if the node starts only because others hold it.
         due_at: When the node's previous process expected work, on the monotonic clock.
-        stopped_at: See `ReplicaSettings.stopped_at`.
+        stopped_at, applied_by: See `ReplicaSettings`.
         confinement: None unless accounts are isolated.
     """
 
@@ -46,6 +47,7 @@ class Start(msgspec.Struct, frozen=True):
     stopped_at: float = math.inf
     streams: StreamOrders = StreamOrders()
     confinement: Confinement | None = None
+    applied_by: AppliedBy = ()
 
 
 class PeerSocket(msgspec.Struct, frozen=True):

@@ -24,7 +24,7 @@ import math
 import os
 import signal
 import time
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from pathlib import Path
 from typing import NoReturn
 
@@ -55,10 +55,21 @@ from deploy.service.node_load import LoadMeter
 from deploy.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
 from deploy.service.stream_agent import StreamAgent
 from deploy.service.streams import Grant, StreamOrders
-from deploy.service.wake_file import write_jobs, write_lag, write_position, write_wake_time
+from deploy.service.wake_file import (
+    DIFFERS_NAME,
+    LOST_NAME,
+    POSITION_NAME,
+    HistoryNote,
+    write_history,
+    write_jobs,
+    write_lag,
+    write_note,
+    write_position,
+    write_wake_time,
+)
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
-from journal.errors import BorealError
+from journal.errors import BorealError, DirectoryLost, HistoryDiffers, MemberRemoved
 from journal.feeds.base_transfer import BaseReceived
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
@@ -106,10 +117,13 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         process = _ClusterProcess(node, channel, start, network)  # the node needs its peers to start
         if start.has_demand:
             node.hasten_election()
-        await node.start(start.stopped_at)
-        reporter = ActivityReporter(node, channel)
-        tune_garbage_collection()
-        due_seconds = await process.serve()
+        with _noting_rejection(node, data.parent):
+            await node.start(start.stopped_at, start.applied_by)
+            if len(config.node.members) > 1 and config.node.is_member and node.replica.membership.is_alone:
+                raise HistoryDiffers("this member's files are from before its cluster was replicated")
+            reporter = ActivityReporter(node, channel)
+            tune_garbage_collection()
+            due_seconds = await process.serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
         await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
         await reporter.finish()
@@ -120,6 +134,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         if config.encryption.kms_key:
             os.chdir("/")
             remove_key(data)
+        _note_history(node)
         write_position(data.parent, node.journal.position)
         write_wake_time(data.parent, wake_at)
     except BaseReceived:  # the next process installs the tables that another member has sent
@@ -131,6 +146,30 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         os._exit(1)
     channel.offer(Stopped(wake_at))
     os._exit(0)
+
+
+def _note_history(node: Node) -> None:
+    if node.config.node.members and node.config.node.is_member:
+        note = HistoryNote(node.replica.events.end, node.replica.histories.applied)
+        write_history(Path(node.config.node.data_directory).parent, note)
+
+
+@contextlib.contextmanager
+def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
+    """If the other members reject this one for good, leave the notes by which the fleet decides on its files."""
+    try:
+        yield
+    except HistoryDiffers:
+        write_note(directory, DIFFERS_NAME, "")
+        raise
+    except (DirectoryLost, MemberRemoved) as error:
+        if isinstance(error, DirectoryLost):
+            write_note(directory, LOST_NAME, "")
+        if node.replica.events.position == node.journal.position:
+            _note_history(node)
+            write_note(directory, POSITION_NAME, None)
+            write_wake_time(directory, time.time())
+        raise
 
 
 class _ClusterProcess:
@@ -149,7 +188,7 @@ class _ClusterProcess:
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
-        self._admitted_count = self._first_login_count = self._own_bytes = 0
+        self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = 0
         self._login_at = time.monotonic()
         self._leader_name: str | None = None
         self._asked: Sleep | None = None
@@ -279,6 +318,9 @@ class _ClusterProcess:
     async def _pause(self) -> None:
         node = self._node
         self._note_jobs()
+        if self._noted_position != node.journal.position:
+            self._noted_position = node.journal.position
+            _note_history(node)
         node.loop_waiting.stop()
         self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         node.replica.consensus.awaken()

@@ -4,6 +4,7 @@
                     policy.json    the record's policy alone, for the cluster's process; empty if there is none
                     wake-at        when the cluster must run again (`wake_file.py`)
                     data/          the node's data directory; a cluster that has never been awake has none
+    DIR/clusters/set-aside/        the directories of removed members (`deploy.fleet.set_aside`)
     DIR/reserve                    disk space that is given up so that a cluster can be deleted when the disk is full
 
 Every change takes effect with one rename, and is durable before it is visible. Directories are built and removed under
@@ -42,6 +43,7 @@ logger = logging.getLogger(__name__)
 RECORD_NAME = "cluster.json"
 POLICY_NAME = "policy.json"
 CREDENTIAL_NAMES = ("peer-ca.pem", "peer.key")
+SET_ASIDE_NAME = "set-aside"
 SYSTEM = "system"
 """The identifier of the cluster that stores a fleet's control state."""
 DAY_SECONDS = 86_400
@@ -325,6 +327,21 @@ class ClusterStore:
         del self._clusters[identifier]
         await asyncio.to_thread(self._fill_reserve)
 
+    async def set_aside(self, identifier: str) -> None:
+        """Remove a member's record like `erase`, but keep its directory under another name."""
+        target = self._root / SET_ASIDE_NAME / f"{self._clusters[identifier].placement}-{secrets.token_hex(4)}"
+        await asyncio.to_thread(_move, self.directory(identifier), target)
+        del self._clusters[identifier]
+
+    def all_set_aside(self) -> dict[Path, str]:
+        """Return the directories that have been set aside, each with the name of its placement."""
+        return {each: cluster_of(each.name) for each in self._root.glob(f"{SET_ASIDE_NAME}/*")}
+
+    async def erase_set_aside(self, directory: Path) -> None:
+        """Remove one of `all_set_aside`."""
+        await asyncio.to_thread(_move, directory, temporary := self.unfinished_directory(directory.name))
+        await asyncio.to_thread(shutil.rmtree, temporary)
+
     def _fill_reserve(self) -> None:
         # If there is no space yet, the next deletion or start tries again.
         with contextlib.suppress(OSError), self._reserve.open("ab") as file:
@@ -342,6 +359,8 @@ class ClusterStore:
                 os.truncate(self._reserve, max(size - _RESERVE_STEP_BYTES, 0))
 
     def _load(self, directory: Path) -> None:
+        if directory.name == SET_ASIDE_NAME:
+            return
         if directory.suffix == _TEMPORARY:
             shutil.rmtree(directory)
             return
@@ -385,9 +404,15 @@ def _create(directory: Path, cluster: Cluster) -> None:
     fsync_directory(directory.parent)
 
 
+def _move(directory: Path, target: Path) -> None:
+    target.parent.mkdir(0o700, exist_ok=True)
+    if directory.exists():  # an earlier attempt may have failed after the rename
+        directory.rename(target)
+    fsync_directory(target.parent)
+    fsync_directory(directory.parent)
+
+
 def _erase(directory: Path) -> None:
     temporary = directory.with_suffix(_TEMPORARY)
-    if directory.exists():  # an earlier attempt may have failed after the rename
-        directory.rename(temporary)
-    fsync_directory(directory.parent)
+    _move(directory, temporary)
     shutil.rmtree(temporary)

@@ -59,10 +59,11 @@ class Lifecycle:
             previous = self._tasks.get(new.identifier)
             self._tasks[new.identifier] = asyncio.create_task(self._run(step, new.identifier, previous))
 
-    async def discard(self, identifier: str) -> None:
-        """Cancel a cluster's work, stop its process and remove its files. Raise OSError on failure."""
+    async def discard(self, identifier: str, *, keeps_files: bool = False) -> None:
+        """Cancel a cluster's work, stop its process and remove its files or set them aside. Raises OSError."""
         await _cancel([self._tasks[identifier]] if identifier in self._tasks else [])
-        await self._delete(identifier)
+        await self._supervisor.remove(identifier)
+        await (self._store.set_aside if keeps_files else self._store.erase)(identifier)
 
     async def stop(self) -> None:
         """Cancel all work. The next start of the service resumes it."""

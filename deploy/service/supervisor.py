@@ -46,10 +46,11 @@ from deploy.service.clusters import SYSTEM, Cluster, ClusterStore
 from deploy.service.fork_server import Child, ForkServer
 from deploy.service.settings import ServiceSettings
 from deploy.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
-from deploy.service.wake_file import JOBS_NAME, LAG_NAME, read_wake_time
+from deploy.service.wake_file import JOBS_NAME, LAG_NAME, is_unfit, read_wake_time
 from frontend.errors import SqlError
 from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
 from journal.proposals.transaction_ids import LEASED_NODES
+from journal.settings import AppliedBy
 
 logger = logging.getLogger(__name__)
 
@@ -146,6 +147,8 @@ class Supervisor:
 
     Attributes:
         failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
+        unfit: Those of `failing` that are never started again, because the other members reject their files.
+        applied_by: Returns `ReplicaSettings.applied_by` for a node that starts.
         locked: The identifiers of the nodes that have not started since their KMS key was inaccessible.
         demanded: The identifiers of the local nodes that have demand.
         on_demand: Called after `demanded` has changed.
@@ -169,7 +172,10 @@ class Supervisor:
         self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
         self._scheduled = asyncio.Event()
         self._is_closed = False
-        self.failing: set[str] = set()
+        members = [each.identifier for each in store.all() if each.membership is not None]
+        self.unfit = {each for each in members if is_unfit(store.directory(each))}
+        self.failing = set(self.unfit)
+        self.applied_by: Callable[[Cluster], AppliedBy] = lambda record: ()
         self.locked: set[str] = set()
         self._last_number = 0
         self._next_start_at = 0.0
@@ -291,6 +297,7 @@ class Supervisor:
             await self._stop(self._clusters[identifier])
         self.activity.forget(identifier)
         self.failing.discard(identifier)
+        self.unfit.discard(identifier)
         self.locked.discard(identifier)
         if self._stopped_at.get(identifier, math.inf) < math.inf:
             self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
@@ -314,6 +321,8 @@ class Supervisor:
             return _cannot_connect("the service is shutting down", "Try again later.")
         if record is None or record is self._removed.get(identifier):
             return not_active(self._settings, None)
+        if identifier in self.unfit:
+            return _cannot_connect("this member of the cluster has failed", "The service's log says more.")
         return None if record.takes_clients else not_active(self._settings, record)
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
@@ -460,6 +469,7 @@ class Supervisor:
         start = Start(
             config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at, record.stream_orders
         )
+        start = replace(start, applied_by=self.applied_by(record))
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
@@ -513,6 +523,9 @@ class Supervisor:
             cluster.failures = 0
         if process.due_at is None:
             self._failed(cluster, "its process ended unexpectedly")
+            if is_unfit(self._store.directory(cluster.identifier)):
+                self.unfit.add(cluster.identifier)
+                self.failing.add(cluster.identifier)
             if process.demand != "none" or not process.is_held:
                 cluster.due_at = cluster.not_before
         else:

@@ -41,7 +41,7 @@ from typing import Protocol
 from journal.configuration import Peer
 from journal.disk_files import fatal_io, read_file, remove_durably, write_file
 from journal.environment import Disk
-from journal.errors import BorealError, CorruptData, NodeFatal
+from journal.errors import BorealError, CorruptData, DirectoryLost
 from journal.event import Event
 from journal.feeds.base_transfer import BaseWanted
 from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRecords, FeedRefused
@@ -154,7 +154,7 @@ class CatchUp:
                     # Either the peer lags and has not seen the removal yet, or the member was never removed.
                     voter += 1
                     if voter >= _STILL_VOTER_MAX * len(sources):
-                        raise NodeFatal(str(error)) from error
+                        raise DirectoryLost(str(error)) from error
                     logger.warning("%s reports that %s", peer.name, error)
                 except (OSError, FeedRefused) as error:
                     needs_base = isinstance(error, FeedRefused) and error.begins_later

@@ -45,6 +45,7 @@ from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 from journal.event import (
     GENESIS_HASH,
+    ChainEnd,
     Event,
     EventHead,
     chain_events,
@@ -518,6 +519,30 @@ class EventLog:
     def first_lsn(self) -> int:
         """Return the LSN of the oldest retained event."""
         return self._segments[0].header.lsn + self._lsn_offset
+
+    @property
+    def end(self) -> ChainEnd:
+        """Return the end of the complete events written so far, ignoring queued events."""
+        return ChainEnd(self.position, self._complete_lsn, self.hash)
+
+    def contains(self, end: ChainEnd) -> bool | None:
+        """Check whether another log, which ends at `end`, is a prefix of this one. Raises CorruptData.
+
+        Return None if this log has not written that position yet, or no longer retains it.
+        """
+        if not 0 < end.position <= self.position or end.position < self.first_position - 1:
+            return None if end.position else True
+        if end.position == self.position:
+            return end.hash == self.hash
+        if end.position == self.first_position - 1:
+            return end.hash == self.beginning.previous_hash
+        # A search by position would read all parts of a large event.
+        sequence, offset, lsn = self.boundary_near(end.lsn + self._lsn_offset - 1)
+        segment, lsn = next(each for each in self._segments if each.header.sequence == sequence), lsn - self._lsn_offset
+        for record in self._files.records(segment, ScanStart(offset, lsn), 2 * STEP_BYTES):
+            if (lsn := lsn + len(record.payload)) >= end.lsn:
+                return any(own == end.hash for own, _ in bodies_of(segment.path, record))
+        return False
 
     def boundary_near(self, lsn: int) -> RecordBoundary:
         """Return a record boundary at or shortly before `lsn`, or the oldest one if `lsn` is not retained."""

@@ -36,6 +36,7 @@ import socket
 from array import array
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -43,7 +44,7 @@ from pysyncobj.journal import Journal
 
 from journal.disk_files import DISK_FULL, fatal_io, remove_durably
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import CorruptData, HistoryDiffers, NodeFatal
 from journal.event import EntryKind, UnknownFormat
 from journal.log.segment import (
     HEADER_BYTES,
@@ -180,6 +181,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """Whether any change is not yet durable."""
         self.commit_floor = 1
         """Entries up to this index are known to be committed. The log's owner sets it before Raft starts."""
+        self.applied_index: Callable[[], int] = int
+        """Returns the index up to which entries have been applied, and must never be replaced."""
         self.memberships: list[int] = []
         """Indices of the retained membership entries."""
         self.memberships_version = 0
@@ -213,12 +216,19 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """Append an entry.
 
         If `deleteEntriesFrom` hid an entry with the same index and term, restore that one instead.
+
+        Raises:
+            HistoryDiffers: The entry would replace an applied one, or a different one of the same term.
         """
         if idx <= self.last_index:
             if self._term_at(idx) == term:
                 self._visible = idx
                 self._last_entry = self.entry(idx)
+                if self._last_entry[0] != command:
+                    raise HistoryDiffers(f"the leader has another version of Raft entry {idx} of term {term}")
                 return
+            if idx <= self.applied_index():
+                raise HistoryDiffers(f"the leader lacks Raft entry {idx}, which this member has applied")
             self._truncate(idx)
         elif self.last_index == 0 and not self._segments[-1].offsets:
             # This is the first entry, and a log may start at any index.

@@ -124,7 +124,7 @@ def _require() -> None:
 def _should_log(record: logging.LogRecord) -> bool:
     """Return False for pysyncobj's log message about truncating applied entries.
 
-    `journal.log.raft_log` makes that truncation harmless.
+    `journal.log.raft_log` makes that truncation harmless, or refuses it.
     """
     return "truncating already-applied log entries" not in str(record.msg)
 
@@ -164,6 +164,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         on_ordered: Called with (index, term) of each entry appended from `next_entry`.
         close_time: Called on the leader. Returns a timestamp at or below which it will order no more events.
         on_closed: Called with (Raft index, timestamp) when such a closed timestamp arrives from the current leader.
+        may_elect: Takes a term and (term, index) of a candidate's last entry, and returns whether this node may vote.
     """
 
     _SyncObj__raftCommitIndex: int
@@ -193,6 +194,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.on_ordered: Callable[[int, int], None] = lambda index, term: None
         self.close_time: Callable[[], int] = lambda: 0
         self.on_closed: Callable[[int, int], None] = lambda index, closed_us: None
+        self.may_elect: Callable[[int, tuple[int, int]], bool] = lambda term, last: True
         self._newest_closed_us = 0
         self._sends_before_disk = sends_before_disk
         # A heartbeat acknowledged just before a restart still supports the leader's lease, so a starting node behaves
@@ -448,7 +450,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.replication.members = sorted(others | readers, key=NAME)
         self._pre_votes = {name: since for name, since in self._pre_votes.items() if name in voters}
         if self.is_leader and not self.is_voter:
-            self._step_down()
+            self.step_down()
 
     def transfer_leadership(self, name: str) -> bool:
         """Give up the lease and ask the voter `name` to start an election immediately.
@@ -516,7 +518,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def renew(self) -> None:
         """Start an election for the next term if this leader gave up its lease for a transfer that failed."""
         if self.is_leader and self._lease_given_up_in == self.raftCurrentTerm:
-            self._step_down()
+            self.step_down()
             self._SyncObj__transferInProgress = True
             self._SyncObj__raftElectionDeadline = 0.0
 
@@ -533,7 +535,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self._pre_votes.clear()
             self._yielding_to.clear()
         if kind == "request_vote":
-            return bool(message.get("forced")) or not self._sticks(now)
+            is_due = bool(message.get("forced")) or not self._sticks(now)
+            return is_due and self.may_elect(message["term"], (message["last_log_term"], message["last_log_index"]))
         return True
 
     def _sticks(self, now: float) -> bool:
@@ -548,19 +551,21 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         if not self.is_voter:
             return False
         others = self._SyncObj__otherNodes
+        # A member that may not be elected still asks for pre-votes, which makes a better one start sooner.
+        is_eligible = self.may_elect(self.raftCurrentTerm + 1, self.last())
         if not others:
-            return True
-        if self._SyncObj__transferInProgress:
+            return is_eligible
+        if self._SyncObj__transferInProgress and is_eligible:
             self._forced_term = self.raftCurrentTerm + 1
             return True
         now = self._clock.monotonic()
         granted = sum(1 for since in self._pre_votes.values() if now - since < self._timing.election_min)
-        if granted + 1 > (len(others) + 1) / 2:
+        if granted + 1 > (len(others) + 1) / 2 and is_eligible:
             self._pre_votes.clear()
             return True
         if now >= self._pre_vote_due and now >= self._yields_until:
             self._pre_vote_due = now + self._timing.heartbeat
-            question = {"type": "pre_vote", "term": self.raftCurrentTerm + 1, "last": self._last()}
+            question = {"type": "pre_vote", "term": self.raftCurrentTerm + 1, "last": self.last()}
             for node in sorted(others, key=NAME):
                 self._peers.send(node, question)
         return False
@@ -585,17 +590,17 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             # can win.
             self._peers.send(node, {"type": "stale_term", "term": self.raftCurrentTerm})
             return
-        if last < self._last():
+        if last < self.last() or not self.may_elect(term, last):
             if now < self._waking_until:  # a client is waiting at a member that cannot win
                 self.hasten_election()
             return
-        if campaigning and not self.is_witness and (last, node.id) < (self._last(), self._own_name):
+        if campaigning and not self.is_witness and (last, node.id) < (self.last(), self._own_name):
             return
         if now - self._yielding_to.setdefault(node.id, now) < self._timing.election_min:
             self._yields_until = now + 2 * self._timing.heartbeat
         self._peers.send(node, {"type": "pre_vote_granted", "term": term})
 
-    def _last(self) -> tuple[int, int]:
+    def last(self) -> tuple[int, int]:
         """Return (term, index) of the last entry, which decides which log is more up to date (Raft §5.4.1)."""
         _, index, term = self._log[-1]
         return term, index
@@ -609,7 +614,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         due = self._leader_contact_at + timing.election_min + spread * (self._chance.random() + 2 * self.is_witness)
         self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
 
-    def _step_down(self) -> None:
+    def step_down(self) -> None:
+        """Become a follower without a known leader."""
         self._SyncObj__setState(_FOLLOWER)
         self._SyncObj__raftLeader = None
 
@@ -661,7 +667,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         elif kind == "stale_term":
             if message["term"] > term:
                 self._SyncObj__setCurrentTerm(message["term"], None)
-                self._step_down()
+                self.step_down()
         elif kind == "response_vote":
             vote = (message["term"], node.id)
             if node.id in self.voters and vote not in self._votes_counted:
@@ -728,6 +734,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         if node in self._SyncObj__raftNextIndex:
             # Anything sent on the old connection may have been lost. The peer will report where its log ends.
             self._SyncObj__raftNextIndex[node] = self._log.last_index + 1
+            self._SyncObj__raftMatchIndex[node] = 0  # it may have returned from an old disk image
             self.replication.forget_in_flight(node.id)
             super()._SyncObj__onNodeConnected(node)
             self.replication.send_heartbeats()

@@ -17,6 +17,9 @@ to the configuration in the sender's log. An addition later than the recorded on
 has all earlier ones, including the predecessor's removal and everything committed with the predecessor's
 acknowledgments (DESIGN.md). A member that has been offline has stale information. Its rejections are valid as of its
 last applied entry (`TurnedAway.index`), and a node that has applied more ignores them.
+
+An old copy of a directory has the right identity. To expose it, a directory also lists its latest *starts*, and each
+peer remembers the newest. A start is a timestamp, because a copy that restarts often enough would reach any counter.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ import logging
 from collections.abc import Container
 
 import msgspec
+from msgspec.structs import replace
 
 from journal.configuration import FOUNDER, Added
 from journal.disk_files import decode_checked, encode_checked, fatal_io, read_file, write_file
@@ -33,6 +37,7 @@ from journal.environment import Disk
 logger = logging.getLogger(__name__)
 
 _NAME = "identity"
+STARTS_MAX = 64
 
 
 def replaced_directory_message(name: str) -> str:
@@ -55,6 +60,15 @@ class _Known(msgspec.Struct, array_like=True):
     others: dict[str, int]
     added: dict[str, Added] = msgspec.field(default_factory=dict)
     """When each of the other members was added. Founding members are omitted."""
+    starts: list[int] = msgspec.field(default_factory=list)
+    last_starts: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
+    """(directory identity, newest start) of each of the other members."""
+    has_gone_back: bool = False
+
+
+def _lacks(starts: list[int], start: int) -> bool:
+    """Check whether a directory with these latest starts has certainly never had `start`."""
+    return start not in starts and (len(starts) < STARTS_MAX or start > starts[0])
 
 
 class Identities:
@@ -96,7 +110,7 @@ class Identities:
             return ""
         if name not in before.others or is_later:
             additions = {**before.added, name: added} if is_later else before.added
-            self._save(_Known(before.own, {**before.others, name: identity}, additions))
+            self._save(replace(before, others={**before.others, name: identity}, added=additions))
             return ""
         return replaced_directory_message(name)
 
@@ -110,8 +124,60 @@ class Identities:
         others = {name: identity for name, identity in known.others.items() if name in but}
         if len(others) == len(known.others):
             return
+        added = {name: added for name, added in known.added.items() if name in but}
         with fatal_io(f"cannot write {self._path}"):
-            self._save(_Known(known.own, others, {name: added for name, added in known.added.items() if name in but}))
+            self._save(replace(known, others=others, added=added))
+
+    @property
+    def starts(self) -> list[int]:
+        """Return the latest starts of this directory, oldest first. All are durable."""
+        return self._known.starts
+
+    @property
+    def has_gone_back(self) -> bool:
+        """Check whether this directory is known to be an old copy that has not caught up yet."""
+        return self._known.has_gone_back
+
+    def last_start_of(self, name: str) -> tuple[int, int]:
+        """Return (directory identity, newest start) of a peer, or (0, 0) if none is known."""
+        return self._known.last_starts.get(name, (0, 0))
+
+    def add_start(self, now_us: int) -> None:
+        """Record that a new process uses this directory."""
+        start = max(now_us, max(self.starts, default=0) + 1)
+        self._try_to_save(replace(self._known, starts=[*self.starts, start][-STARTS_MAX:]))
+
+    def has_forgotten(self, seen: tuple[int, int]) -> bool:
+        """Check whether a peer's `last_start_of` this member is one that this directory does not know."""
+        return seen[0] == self.own and _lacks(self.starts, seen[1])
+
+    def compare_starts(self, name: str, starts: list[int], seen: tuple[int, int]) -> bool:
+        """Remember the newest of a peer's `starts`. Return whether `seen` newly exposes this directory as an old copy.
+
+        Raises:
+            OSError: That could not be recorded.
+        """
+        known, (identity, start) = self._known, self.last_start_of(name)
+        # A start that the peer has forgotten is kept until the peer has learned of it.
+        if starts and name in known.others and (identity != known.others[name] or not _lacks(starts, start)):
+            kept = {each: last for each, last in known.last_starts.items() if each in known.others}
+            self._try_to_save(replace(known, last_starts={**kept, name: (known.others[name], starts[-1])}))
+        if not self.has_forgotten(seen):
+            return False
+        self._save(replace(self._known, starts=sorted([*self.starts, seen[1]])[-STARTS_MAX:], has_gone_back=True))
+        return True
+
+    def end_going_back(self) -> None:
+        """Record that this directory has nothing more to catch up on."""
+        self._try_to_save(caught_up := replace(self._known, has_gone_back=False))
+        self._known = caught_up
+
+    def _try_to_save(self, known: _Known) -> None:
+        try:
+            if known != self._known:
+                self._save(known)
+        except OSError as error:  # a member must be able to start on a full disk
+            logger.warning("could not write %s: %s", self._path, error)
 
     def _save(self, known: _Known) -> None:
         write_file(self._disk, self._path, encode_checked(known))

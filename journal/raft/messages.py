@@ -8,7 +8,11 @@ from __future__ import annotations
 
 import msgspec
 
+from journal.event import ChainEnd
 from journal.raft.free_space import UNLIMITED
+
+EntryId = tuple[int, int]
+"""(term, index) of a Raft entry."""
 
 
 class ForwardedProposal(msgspec.Struct, array_like=True, gc=False):
@@ -110,7 +114,30 @@ class Note(msgspec.Struct, array_like=True, tag=9):
     data: bytes
 
 
-SideMessage = Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | ClockQuestion | ClockAnswer | Note
+class History(msgspec.Struct, array_like=True, tag=10):
+    """What a member has, for comparison with the receiver (`journal.runtime.histories`).
+
+    Attributes:
+        end: The end of its event log.
+        applied, last: Its last applied Raft entry, or (0, 0) if unknown, and the last entry of its Raft log.
+        last_checksum: The CRC of that last entry, or None if unknown.
+        term: Its current term.
+        starts: The latest starts of its data directory, oldest first (`journal.raft.identity`).
+        seen: (directory identity, latest start) that it remembers of the receiver, or (0, 0).
+    """
+
+    end: ChainEnd
+    applied: EntryId
+    last: EntryId
+    last_checksum: int | None
+    term: int
+    starts: list[int]
+    seen: tuple[int, int]
+
+
+SideMessage = (
+    Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | ClockQuestion | ClockAnswer | Note | History
+)
 
 encode_message = msgspec.msgpack.Encoder().encode
 decode_message = msgspec.msgpack.Decoder(SideMessage).decode

@@ -19,6 +19,9 @@ forwarding, snapshots and pickled utility messages are blocked. The transport ne
 beyond a buffer limit, messages are dropped and Raft retransmits them. With TLS contexts, both sides authenticate by
 certificate, and the name in the hello must appear in the certificate.
 
+A hello also carries the sender's history. A member sends nothing more until it has accepted the peer's own hello, so
+both have compared their histories before either gets a message (`journal.runtime.histories`).
+
 A hello may instead request a feed (`journal.feeds.remote_feed`). Such a connection carries nothing else, so
 megabytes of history never delay a heartbeat, and TCP flow control limits the sender to the reader's pace.
 """
@@ -32,6 +35,7 @@ import ssl
 import zlib
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -42,7 +46,7 @@ from journal.configuration import FOUNDER, Added, Peer
 from journal.environment import Environment, Listening
 from journal.frames import PeerReader, read_frame, write_frame
 from journal.raft.credentials import certificate_refusal
-from journal.raft.messages import SideMessage, decode_message, encode_message
+from journal.raft.messages import History, SideMessage, decode_message, encode_message
 
 logger = logging.getLogger(__name__)
 
@@ -100,6 +104,7 @@ class Hello(msgspec.Struct, array_like=True):
         record_format: The newest format of records that the sender can read (`RECORD_FORMAT`).
         node_id: The sender's number in transaction IDs and in the records of its sessions. None from earlier releases.
         window_us: The sender's conflict window, on which verdicts depend. 0 from earlier releases.
+        history: What the sender has committed. None for feeds and channels, and from earlier releases.
     """
 
     version: int
@@ -117,6 +122,7 @@ class Hello(msgspec.Struct, array_like=True):
     record_format: int = 1
     node_id: int | None = None
     window_us: int = 0
+    history: History | None = None
 
 
 class Welcome(msgspec.Struct, array_like=True):
@@ -141,11 +147,13 @@ class TurnedAway(msgspec.Struct, array_like=True):
         index: The rejecting node's last applied Raft entry, as of which the rejection is valid.
         reason: A human-readable explanation.
         is_member: True if the name belongs to a member but the data directory is a different one.
+        differs: True if the two members have committed different transactions.
     """
 
     index: int
     reason: str
     is_member: bool = False
+    differs: bool = False
 
 
 def is_well_formed(message: Message) -> bool:
@@ -207,12 +215,14 @@ async def dial(
     has_gateway: bool = False,
     node_id: int | None = None,
     window_us: int = 0,
+    history: Callable[[], History] | None = None,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
     hello.record_format, hello.node_id, hello.window_us = RECORD_FORMAT, node_id, window_us
+    hello.history = history() if history is not None else None
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -269,6 +279,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         identity_refusal: Takes (name, identity, added) and returns the reason to reject that directory, or "".
         applied: Returns the index of the last Raft entry applied on this node.
         on_turned_away: Called with (peer name, reply) when a peer rejects this node.
+        own_history: Returns this node's history for a peer's name. If None, a connection is used without comparing.
+        compare: Takes (peer name, its history) and returns how that differs from this node's, or "".
+        on_difference: Called with (peer name, difference) when a peer has found one.
     """
 
     ready = True
@@ -309,6 +322,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.window_us = 0
         self._serving: set[asyncio.Task[None]] = set()
         self._writers: dict[str, asyncio.StreamWriter] = {}
+        self._dialed: dict[str, asyncio.StreamWriter] = {}
+        """The outbound connections. `_writers` has those that may be used."""
         self._connections: dict[str, int] = {}
         self._inbox: deque[tuple[str, float, int, Message]] = deque()
         self._changes: deque[Callable[[], None]] = deque()
@@ -330,6 +345,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
+        self.own_history: Callable[[str], History] | None = None
+        self.compare: Callable[[str, History], str] = lambda name, history: ""
+        self.on_difference: Callable[[str, str], None] = lambda name, difference: None
         self._refusals: deque[str] = deque(maxlen=PEERS_MAX)
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
@@ -419,6 +437,13 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 del self._inbound_of[name]
                 writer.close()
                 self._forget(name)
+
+    def disconnect(self, name: str) -> None:
+        """Close both connections with a peer, and discard the messages that it has sent."""
+        for writer in (self._inbound_of.pop(name, None), self._writers.pop(name, None)):
+            if writer is not None:
+                writer.close()
+        self._forget(name)
 
     def _forget(self, name: str) -> None:
         self.acknowledged.pop(name, None)
@@ -575,29 +600,42 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     has_gateway=self.has_gateway,
                     node_id=self.node_id,
                     window_us=self.window_us,
+                    history=partial(self.own_history, peer.name) if self.own_history is not None else None,
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)
                 continue
             pause = _RETRY_SECONDS
             try:
-                self._writers[peer.name] = writer
-                self._connections[peer.name] = self._connections.get(peer.name, 0) + 1
-                self._change(peer.name, True)
+                self._dialed[peer.name] = writer
+                self._begin_sending(peer.name)
                 # The peer writes only to reject this node, so this read normally lasts until the connection ends.
                 answer = _decode_turned_away(await read_frame(reader))
                 pause = _TURNED_AWAY_SECONDS
-                self.on_turned_away(peer.name, answer)
+                if answer.differs:
+                    self.disconnect(peer.name)
+                    self.on_difference(peer.name, answer.reason)
+                else:
+                    self.on_turned_away(peer.name, answer)
             except asyncio.IncompleteReadError:
                 pass  # normal disconnect
             except (OSError, ValueError, msgspec.MsgspecError) as error:
                 logger.info("connection to %s ended: %s", peer.name, error)
             finally:
-                if self._writers.get(peer.name) is writer:
-                    del self._writers[peer.name]
+                for writers in (self._dialed, self._writers):
+                    if writers.get(peer.name) is writer:
+                        del writers[peer.name]
                 self._change(peer.name, False)
                 writer.close()
             await asyncio.sleep(pause)
+
+    def _begin_sending(self, name: str) -> None:
+        """Put the outbound connection to a peer into use, if there is a new one and the peer's hello is accepted."""
+        writer, is_accepted = self._dialed.get(name), name in self._inbound_of or self.own_history is None
+        if writer is not None and is_accepted and self._writers.get(name) is not writer:
+            self._writers[name] = writer
+            self._connections[name] = self._connections.get(name, 0) + 1
+            self._change(name, True)
 
     def _change(self, name: str, connected: bool) -> None:
         def notify() -> None:
@@ -650,6 +688,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             self._hellos[name] = hello
             if older is not None:
                 older.close()
+            self._begin_sending(name)
             await reader.frames(lambda frame: self._take(name, writer, frame), self._taken)
         except (asyncio.IncompleteReadError, OSError):
             return
@@ -698,9 +737,12 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         return True
 
     def _turned_away(self, hello: Hello) -> TurnedAway | None:
-        """Return the rejection for an authenticated peer that is not a member or has the wrong directory, or None."""
+        """Return the rejection for an authenticated peer that is no member, or has the wrong files, or None."""
         if hello.name not in self._peers and not self._admit_provisionally(hello):
             return TurnedAway(self.applied(), f"{hello.name} is not a member of the cluster")
         if hello.identity and (reason := self.identity_refusal(hello.name, hello.identity, hello.added)):
             return TurnedAway(self.applied(), reason, True)
+        if hello.history is not None and (reason := self.compare(hello.name, hello.history)):
+            self.disconnect(hello.name)
+            return TurnedAway(self.applied(), reason, differs=True)
         return None

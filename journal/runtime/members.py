@@ -9,7 +9,7 @@ import logging
 from dataclasses import dataclass
 
 from journal.configuration import Added, Change, Configuration, Member, changed, encode_configuration
-from journal.errors import MemberRemoved, NodeFatal
+from journal.errors import DirectoryLost, MemberRemoved
 from journal.event import Outcome, Verdict
 from journal.proposals.pending import Callback, Waiting
 from journal.raft.identity import Identities, replaced_directory_message
@@ -223,7 +223,7 @@ class Members:
             logger.error("%s rejected this node as of Raft entry %d: %s", name, answer.index, answer.reason)
         self._turned_away[name] = answer
         if answer.is_member:
-            self._lifetime.fail(NodeFatal(f"{name} rejected this node: {answer.reason}"))
+            self._lifetime.fail(DirectoryLost(f"{name} rejected this node: {answer.reason}"))
             return
         # Majorities of successive configurations overlap, so this node cannot have been added again without one of
         # these voters knowing. A joining node, however, may have caught up before it is added.

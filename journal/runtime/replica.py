@@ -15,6 +15,7 @@ other calls to a component further down go through callback attributes that `Rep
 | `Applier`       | applied index and term; the large event being published   | `journal.runtime.applier`      |
 | `Reads`         | strong reads, closed timestamp, clock trust               | `journal.runtime.reads`      |
 | `Members`       | membership changes, directory identities                  | `journal.runtime.members`      |
+| `Histories`     | what the peers have committed; which of them differ       | `journal.runtime.histories`    |
 | `Proposer`      | partition detection; routes each proposal                 | `journal.runtime.proposer`    |
 | `LogCompactor`   | event log fsync and Raft log compaction schedule          | `journal.runtime.compaction` |
 | `Feeds`         | catch-up from a peer's event log; serving the local one   | `journal.runtime.feeds`      |
@@ -60,6 +61,7 @@ from journal.raft.messages import (
     ClockQuestion,
     Closed,
     Forward,
+    History,
     Note,
     ReadAnswer,
     ReadRequest,
@@ -73,6 +75,7 @@ from journal.runtime.compaction import LogCompactor
 from journal.runtime.core import Core
 from journal.runtime.driver import Driver
 from journal.runtime.feeds import Feeds
+from journal.runtime.histories import Histories
 from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members, timing_of
 from journal.runtime.proposer import Proposer
@@ -103,7 +106,7 @@ class Replica:
         log, events: The Raft log and the event log.
         machine: The state machine, which adjudicates proposals and publishes events.
         transport, consensus, membership, notification, disks, transfer, forwarder: The Raft layer (`journal.raft`).
-        queue, applier, reads, members, proposer, keeper, feeds, driver: The components in the module docstring.
+        queue, applier, reads, members, histories, proposer, keeper, feeds, driver: See the module docstring.
         propose, submit, propose_large, begin_large: Shortcuts to the methods of `proposer`.
     """
 
@@ -273,6 +276,7 @@ class Replica:
         self.applier = applier = Applier(core, applied)
         self.reads = reads = Reads(core, applier)
         self.members = members = Members(core, applier)
+        self.histories = Histories(core, applier, reads, members.identities)
         self.proposer = proposer = Proposer(core, applier)
         self.propose, self.submit = proposer.propose, proposer.submit
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
@@ -298,6 +302,11 @@ class Replica:
         transport.may_be_added = members.may_be_added
         transport.applied = lambda: applier.index
         transport.on_turned_away = members.on_turned_away
+        transport.own_history, transport.compare = self.histories.own, self.histories.compare
+        transport.on_difference = self.histories.on_difference
+        consensus.may_elect = self.histories.may_elect
+        # During a catch-up, the events are ahead of a Raft log that may end with entries that never committed.
+        self.log.applied_index = lambda: consensus.committed_index if applier.is_suspended else applier.index
         transport.on_side_message = self._on_side_message
         transport.on_feed = self.feeds.server.serve
         applier.on_membership = members.on_applied
@@ -490,6 +499,7 @@ class Replica:
             region=transport.region if is_self else transport.region_of(name),
             is_disk_full=self.space.is_full(name),
             runs_sql=transport.has_gateway if is_self else transport.has_gateway_at(name),
+            differs=self.histories.differs(name),
         )
 
     # ---- non-Raft messages ------------------------------------------------------------------------------------------
@@ -533,6 +543,8 @@ class Replica:
             self.reads.clock_watch.on_reply(name, message)
             self.disks.record(name, message.disk_us)
             self.space.record(name, message.room_bytes)
+        elif isinstance(message, History):
+            self.histories.on_history(name, message)
         elif isinstance(message, Note):
             # Use a separate callback, so that an error in the handler does not close the peer connection.
             self.lifetime.loop.call_soon(self.on_note, message.data)

@@ -20,6 +20,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
         is_disk_full: Whether only the member's reserve of disk space is left.
         region: The member's region label. Empty if unknown.
         runs_sql: Whether the member is known to have the tables and to serve SQL.
+        differs: Whether the member and the reporting node have committed different transactions.
     """
 
     name: str
@@ -37,6 +38,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     region: str = ""
     is_disk_full: bool = False
     runs_sql: bool = False
+    differs: bool = False
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):

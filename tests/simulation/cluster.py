@@ -19,6 +19,7 @@ from random import Random
 from typing import Any
 
 from journal.configuration import Peer
+from journal.disk_files import read_file, write_file
 from journal.environment import Environment
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.replica import Replica, ReplicaSettings
@@ -147,6 +148,7 @@ class SimulatedNode:
         self.number = number
         self.name = name or f"n{number}"
         self.disk = SimulatedDisk()
+        self.image: SimulatedDisk | None = None
         good = cluster.shape.good_clocks
         drift, offset_us = (0.0004, 3_000) if good else (0.02, 200_000)
         self.clock = NodeClock(
@@ -302,6 +304,23 @@ class SimulatedNode:
         self.joining = True
         self.cluster.on_disk_lost(self)
         self.cluster.trace(self.name, "has an empty disk")
+
+    def take_image(self) -> None:
+        """Copy the disk, whether the node runs or not."""
+        self.image = self.disk.after_crash(self.cluster.chance, Loss.NOTHING)
+
+    def put_back_image(self) -> None:
+        """Replace the disk of this machine, which must be down, with the copy."""
+        assert self.process is None
+        assert self.image is not None
+        # In reality this takes long enough for the clock to pass the transaction ids that the image does not know.
+        ids = f"{self.cluster.settings.directory}/transaction-ids"
+        write_file(self.image, ids, read_file(self.disk, ids))
+        self.disk, self.rows = self.image, Rows()
+        self.cluster.on_disk_lost(self)
+        self.image = None
+        self.cluster.count("image put back")
+        self.cluster.trace(self.name, "has an old disk image")
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call `function` in the context of the node's process and return its result."""

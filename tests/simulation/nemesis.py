@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import itertools
 from collections.abc import Callable
 from random import Random
 
@@ -288,6 +289,30 @@ class Nemesis:
         node.disk.fail("synchronize", errno.EIO, after=self.chance.randrange(4))
         return True
 
+    def old_image(self, cluster: Cluster) -> bool:
+        """Restart a member and copy its disk, or put such a copy back.
+
+        No commit may be lost if all members know of a later start, and no other member is still an old copy.
+        """
+        node = next((each for each in cluster.members if each.image is not None), None)
+        if node is None:
+            node = self.victim(cluster.members)
+            node.crash(Loss.NOTHING)
+            node.take_image()
+        else:
+            known = {each: each.replica.members.identities for each in cluster.members if each.up and each.replica}
+            if len(known) < len(cluster.members) or any(each.has_gone_back for each in known.values()):
+                return False
+            for one, other in itertools.permutations(known, 2):
+                replica = one.replica
+                is_connected = replica is not None and replica.transport.is_connected(other.name)
+                if not is_connected or [known[other].last_start_of(one.name)[1]] != known[one].starts[-1:]:
+                    return False
+            node.crash(Loss.NOTHING)
+            node.put_back_image()
+        node.start()
+        return True
+
     def fill_disk(self, cluster: Cluster) -> bool:
         """Make one node's disk full for a while."""
         node = self.victim(cluster.nodes)
@@ -329,7 +354,7 @@ FAULTS: Faults = {
 }
 """Maps each fault's name to (weight, function). The function returns False if it finds no target."""
 
-ON_REQUEST: Faults = {"catch_up": (1, Nemesis.catch_up), "sleep": (8, sleep)}
+ON_REQUEST: Faults = {"catch_up": (1, Nemesis.catch_up), "sleep": (8, sleep), "old_image": (24, Nemesis.old_image)}
 """Faults that occur only if a plan names them."""
 
 CLOCKS = ("jump_clock", "drift_clock")

@@ -130,10 +130,10 @@ class RaftObserver:
         self._seen[node.name] = _Seen(0)
 
     def forget(self, node: SimulatedNode) -> None:
-        """Discard the recorded promises of a node that lost its disk and will return as a new member."""
+        """Discard the recorded promises of a node that lost its disk, or got an old image of it."""
         self._sent_terms.pop(node.name, None)
         told = self._acknowledged_ends.pop(node.name, 0)
-        self._lost_ends[node.name] = told if WITHOUT_DISK in node.expected_failures else 0
+        self._lost_ends[node.name] = told if WITHOUT_DISK in node.expected_failures or node.disk is node.image else 0
         self._sent_votes = {told: vote for told, vote in self._sent_votes.items() if told[0] != node.name}
 
     def _listen(self, node: SimulatedNode) -> None:

@@ -133,7 +133,7 @@ def test_queued_proposal_survives_a_brief_leadership() -> None:
         answers: list[Verdict] = []
         leader.transfer.holding = True
         leader.propose(put(leader.transaction_ids.next(), leader.frontier.commit_ts, b"one"), answers.append)
-        leader.consensus._step_down()
+        leader.consensus.step_down()
         assert leader.leader_name is None
         leader.queue.redirect()  # as its timer does, possibly without having seen it lead
         assert len(leader.queue.waiting) == 1

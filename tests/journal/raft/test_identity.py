@@ -17,7 +17,7 @@ import msgspec
 import pytest
 
 from journal.configuration import FOUNDER, Change, Member, Peer
-from journal.errors import CorruptData, MemberRemoved, NodeFatal
+from journal.errors import CorruptData, DirectoryLost, MemberRemoved
 from journal.raft.identity import Identities
 from journal.raft.transport import TurnedAway
 from journal.runtime.replica import Replica
@@ -282,7 +282,7 @@ def test_founder_with_an_empty_directory_is_rejected() -> None:
         cluster.disks[number] = SimulatedDisk()
         empty = await cluster.start(number)
         error = await asyncio.wait_for(asyncio.shield(empty.lifetime.failed), 5)
-        assert type(error) is NodeFatal
+        assert type(error) is DirectoryLost
         assert f"boreal member remove node-{number}" in str(error)
         del cluster.replicas[number]
         leader = await cluster.leader()
