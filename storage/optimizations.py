@@ -128,8 +128,7 @@ class Switches:
             most one operator is not `=`, and that one is `<>`, or `&&` on a range.
         single_row_changes: an UPDATE or DELETE does not hide its own writes from its scan. That is its only scan, and
             looks up one unique key; it calls no routine and does not use xmin.
-        narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
-            constraints are validated.
+        narrow_updates: UPDATE skips NOT NULL constraints and indexes. They use no assigned column.
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
             which does not read them, and their keys are distinct.
         sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend

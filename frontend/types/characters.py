@@ -14,7 +14,7 @@ from frontend.errors import SqlError, invalid_encoding
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
 from frontend.types import oids
-from frontend.types.integers import parse_integer, saturating_int
+from frontend.types.integers import parse_integer
 from frontend.types.interface import (
     Decoder,
     Encoder,
@@ -23,6 +23,7 @@ from frontend.types.interface import (
     invalid_syntax,
     simple_behavior,
 )
+from frontend.types.tids import tid_input, tid_output, tid_send
 
 NAME_LENGTH_MAX = 63
 CHARACTER_LENGTH_MAX = 10485760
@@ -295,26 +296,7 @@ def _uuid_to_binary(value: str) -> bytes:
     return bytes.fromhex(value.replace("-", ""))
 
 
-# tid and pg_lsn: a tid value is (block, offset), and a pg_lsn value is an int.
-
-_TID_BLOCK_BITS = 112
-"""The size of a block number. For rows with long keys it exceeds PostgreSQL's 32 bits."""
-
-_TID = re.compile(r"\(\s*(\d+),\s*(\d+)\)\Z", re.ASCII)
-
-
-def _tid_input(text: str) -> tuple[int, int]:
-    match = _TID.match(text)
-    if match is None or len(match[1]) > 40 or int(match[1]) >> _TID_BLOCK_BITS or saturating_int(match[2]) >= 2**16:
-        raise invalid_syntax("tid", text)
-    return int(match[1]), saturating_int(match[2])
-
-
-def _tid_send(value: tuple[int, int]) -> bytes:
-    if value[0] >= 2**32:
-        raise SqlError("22003", "tid out of range for the binary format", hint="Select ctid::text instead.")
-    return struct.pack(">IH", *value)
-
+# pg_lsn: a value is an int.
 
 _LSN = re.compile(r"([0-9a-fA-F]{1,8})/([0-9a-fA-F]{1,8})\Z")
 
@@ -375,7 +357,7 @@ BEHAVIORS: dict[int, TypeBehavior] = {
     oids.BYTEA: TypeBehavior(_bytea_input, _bytea_output, _bytea_receive, _bytea_send, text_encoder=_bytea_encoder),
     oids.UUID: simple_behavior(parse_uuid, str, _uuid_from_binary, _uuid_to_binary),
     oids.TID: simple_behavior(
-        _tid_input, "({0[0]},{0[1]})".format, lambda data: struct.unpack(">IH", check_length(data, 6)), _tid_send
+        tid_input, tid_output, lambda data: struct.unpack(">IH", check_length(data, 6)), tid_send
     ),
     oids.PG_LSN: simple_behavior(
         _lsn_input,

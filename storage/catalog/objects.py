@@ -186,6 +186,8 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
         collation: OID of the collation given with COLLATE, or 0 if it is the column's or the type's own.
         locale: The locale by which the keys are ordered. None if they hold the value's own bytes.
         class_options: The (name, value) parameters of the operator class. They have no effect.
+        compared_as: In a unique index, the OID of the operator class's type if other values are equal in it than in
+            `type`, and otherwise 0. The keys are then those of that type, and queries cannot use them.
     """
 
     number: int
@@ -198,6 +200,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     collation: int = 0
     locale: Locale | None = None
     class_options: tuple[tuple[str, str], ...] = ()
+    compared_as: int = 0
 
     @property
     def written_class(self) -> str | None:
@@ -262,6 +265,16 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         In the index of an exclusion constraint, the parts that are compared with = come first.
         """
         return sorted(range(len(self.key)), key=lambda place: self.operators[place : place + 1] != ("=",))
+
+    @property
+    def has_expressions(self) -> bool:
+        """Check whether the index has a predicate, or an expression in its key."""
+        return self.predicate is not None or any(part.expression is not None for part in self.key)
+
+    @property
+    def has_own_equality(self) -> bool:
+        """Check whether an operator class makes other keys equal than the = operators of their types do."""
+        return any(part.compared_as for part in self.key)
 
     @property
     def is_searchable(self) -> bool:

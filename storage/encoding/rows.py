@@ -270,6 +270,13 @@ def table_decoder(columns: Sequence[Column]) -> Callable[[bytes], list[Any]]:
     )
 
 
+def other_encodings(stored: bytes) -> list[bytes]:
+    """Return the encodings of a stored row that have a header of 3 or 5 bytes. They decode to the same values."""
+    count = len(_decode(stored))
+    values = stored[{0xDC: 3, 0xDD: 5}.get(stored[0], 1) :]
+    return [header + values for header in (b"\xdc" + count.to_bytes(2), b"\xdd" + count.to_bytes(4))]
+
+
 def heads_decoder(
     columns: Sequence[Column], wanted: Collection[int]
 ) -> Callable[[Sequence[bytes]], Iterable[Sequence[Any]]]:

@@ -104,7 +104,7 @@ def first_step(table: Table, index: Index) -> Write | None:
         return None
     parts = []
     for part in index.key:
-        if part.expression is not None or part.locale is not None:
+        if part.expression is not None or part.locale is not None or part.compared_as:
             return None
         column = table.columns[part.number - 1]
         if column.fields or not keys.is_indexable(column.type) or form_of(column.type) in _JSONB_TYPES:

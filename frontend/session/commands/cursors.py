@@ -61,6 +61,7 @@ def _opened(
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
     planned = client.services.planner.plan_inner(client.context, query, arguments)
     view = routines.of(client).view_for_cursor(planned)
+    planned = routines.of(client).plan_for_view(planned, query, arguments)
     if planned.bound.writes:
         _check_locking(node, query)
     code = 1 if node.binary else 0

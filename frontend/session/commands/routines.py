@@ -46,6 +46,7 @@ from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
+from frontend.sql.plan import logical, walk
 from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
@@ -495,7 +496,8 @@ class SessionRoutines:
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
             if self._block.draft is not None:
-                self._block.draft.require_indexes_in(self._view, planned.relations)
+                arguments = Arguments(values, (), query.binder_variables(values))
+                planned = self.plan_for_view(planned, query.node, arguments)
         self._effects_count += writes
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
@@ -511,9 +513,19 @@ class SessionRoutines:
             raise _not_volatile(planned)
         if self._block.statement.is_nested:
             self._view = self._view or self._block.current().view()
-        if self._view is not None and self._block.draft is not None:
-            self._block.draft.require_indexes_in(self._view, planned.relations)
         return self._view
+
+    def plan_for_view(self, planned: PlannedStatement, node: ast.Statement, arguments: Arguments) -> PlannedStatement:
+        """Return `planned`, or a plan without the indexes whose entries a STABLE routine cannot see yet."""
+        draft = self._block.draft
+        if draft is None or self._view is None:
+            return planned
+        scans = walk.find(planned.bound.plan, (logical.Scan, logical.PartitionedScan))
+        tables = {table.oid for scan in scans for table in getattr(scan, "leaves", [scan.table])}
+        if not (newer := draft.indexes_after(self._view, tables)):
+            return planned
+        with draft.hiding(newer):
+            return self._client.services.planner.plan_inner(self.context, node, arguments)
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
         variables = query.binder_variables(values)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import msgspec
 
 from frontend.errors import SqlError
-from frontend.sql.binder.assignments import Assigned, assign_part, bind_assignments, part_type
+from frontend.sql.binder.assignments import assign_part, bind_assignments, part_type
 from frontend.sql.binder.coercion import coerce_to
 from frontend.sql.binder.ctes import bind_with, wrap_with
 from frontend.sql.binder.expressions import bind_clause, bind_elements
@@ -481,12 +481,6 @@ def _bind_sources(
     return [target.source, *sources], condition
 
 
-def _keeps_row_key(target: logical.WriteTarget, assigned: Assigned) -> bool:
-    """Check whether an UPDATE certainly leaves each row under its key."""
-    written = {number for number, _ in (*assigned.values, *target.generated)}
-    return not target.keys and not any(target.has_triggers or number in written for number in target.table.row_key)
-
-
 def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     target = _bind_target_item(query, node.target, "UPDATE")
     source = target.source
@@ -516,9 +510,9 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
         )
     write_target = bind_target(query.binding, target.table, target.row_ids, ("UPDATE",), source.is_only)
     view_checks = () if target.written is None else target.written.checks
-    for name, identifier in source.system_ids().items():  # The scan has only the old row's values.
-        is_valid = name == "tableoid" or (name == "ctid" and _keeps_row_key(write_target, assigned))
-        if not is_valid and identifier in references((returning, view_checks)):
+    system_ids = source.system_ids()
+    for name, identifier in system_ids.items():  # The scan has only the old row's values.
+        if name not in ("tableoid", "ctid") and identifier in references((returning, view_checks)):
             raise not_written_yet(name, 0)
     assert source.privileges is not None
     policies = row_checks(query, source.privileges, target.row_ids, "w")
@@ -530,6 +524,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
         row_id=row.id,
         assignments=assigned.values,
         returning=returning,
+        ctid_id=system_ids.get("ctid", 0),
     )
 
 

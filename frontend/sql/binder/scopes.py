@@ -166,8 +166,12 @@ class TableSource(Source):
             self._columns[attribute] = column
         return column
 
-    def require_row_keys(self) -> None:
-        """Require the privileges for a value that reveals row keys. A child's key may be a column of its own."""
+    def require_row_keys(self, *, with_contents: bool = False) -> None:
+        """Require the privileges for a value that reveals row keys. A child's key may be a column of its own.
+
+        Args:
+            with_contents: The value also has a checksum of all columns.
+        """
         from frontend.sql.binder.row_security import require_all_rows
 
         assert self.privileges is not None
@@ -176,7 +180,8 @@ class TableSource(Source):
         for child in (
             with_descendants(binding.catalog, self.table)[1:] if self.table.children and not self.is_only else ()
         ):
-            if own := [number for number in child.row_key if child.columns[number - 1].name not in shared]:
+            revealed = [each.number for each in child.columns if not each.dropped] if with_contents else child.row_key
+            if own := [number for number in revealed if child.columns[number - 1].name not in shared]:
                 privileges = binding.require(child, "r", self.query)
                 privileges.selected.update(own)
                 require_all_rows(binding, privileges)  # The child's policies do not apply to this scan.
@@ -555,7 +560,7 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         return replace(item.source.written_partition, position=position)
     if isinstance(item.source, TableSource):
         if name == "ctid" and item.source.privileges is not None:
-            item.source.require_row_keys()
+            item.source.require_row_keys(with_contents=True)
         if name == "xmax" and item.source.written_xmax is not None:
             return replace(item.source.written_xmax, position=position)
         if item.source.yields(SYSTEM_COLUMNS[name][0]):

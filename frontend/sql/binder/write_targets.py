@@ -156,7 +156,7 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
         indexes = [
             _bind_index(query, table, index, ids)
             for index in binding.catalog.indexes_of(table)
-            if index.is_maintained and index.structure != "none"
+            if index.is_maintained and (index.structure != "none" or index.has_expressions)
         ]
     # The row belongs to the statement's query level, not to the temporary level used above.
     binding.owners.update({identifier: owner for identifier, owner in owners.items() if owner is not None})

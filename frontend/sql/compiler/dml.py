@@ -29,6 +29,7 @@ from frontend.sql.compiler.row_writer import RowWriter, check_option_violation, 
 from frontend.sql.compiler.subquery_lookups import with_lookups
 from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.executor import dml_errors
+from frontend.sql.executor.row_tids import UpdatedTids
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import is_repeatable, produced_columns, references, walk
 from frontend.transaction import locks
@@ -548,6 +549,11 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
         )
         _before_write(pipe, node, key, new, "updated")
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
+        if node.ctid_id:
+            renew = UpdatedTids([each.table for each in node.target.leaves or [node.target]]).renew
+            tid, stored = function.local(inner[node.ctid_id].code, "tid"), function.local(stored, "key")
+            renewed = function.local(f"{module.bind(renew, 'renew')}({transaction}, {stored}, {tid})", "tid")
+            inner = {**inner, node.ctid_id: Binding(renewed, False)}
         function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))" if links else stored)
         triggers.after_row(old, new, links)
         _check_views(pipe, node.target, inner, new)
@@ -558,6 +564,8 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
     used = frozenset(
         {node.key_id, node.row_id, *references((node.assignments, node.returning, node.target.view_checks))}
     )
+    if node.ctid_id:
+        used |= {node.ctid_id}
     source = with_lookups(pipe, node.source, node.assignments) if pipe.module.is_remote else node.source
     is_ahead = pipe.may_compute_ahead((node.source, node.assignments), (node.returning, node.target))
     if is_ahead and function.kind != "plain" and writer.checked_keys(changed):

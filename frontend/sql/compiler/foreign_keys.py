@@ -301,6 +301,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 if (
                     old is not None
                     and values == _take(old, constraint.columns)
+                    and (constraint.kind != "x" or _is_same(values, _take(old, constraint.columns)))
                     and not (links.follows_moves and _take(new, links.key_columns) != _take(old, links.key_columns))
                 ):
                     continue
@@ -518,6 +519,8 @@ def _is_as_checked(transaction: Transaction, check: PendingCheck) -> bool:
     now = _take(_decoder(check.table)(data), numbers)
     if now == check.values:
         return True
+    if any(type(one) is str and one != other for one, other in zip(now, check.values, strict=True)):
+        return False  # The update has its own check, and the referenced key may tell 'a' from 'A' or 'a '.
     return key_types.comparable(check.table, numbers, now) == key_types.comparable(check.table, numbers, check.values)
 
 
@@ -778,7 +781,7 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
             return index
     wanted = set(constraint.foreign_columns)
     for index in catalog.indexes_of(parent):
-        is_complete = index.valid and index.predicate is None
+        is_complete = index.valid and index.predicate is None and not index.has_own_equality
         if index.exclusive and is_complete and not index.holds_rows and {part.number for part in index.key} == wanted:
             return index
     raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{parent.name}"')
@@ -919,7 +922,7 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
         return _ChildPath(None, numbers, key_types.row_key_columns(child, len(wanted)))
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
-        is_complete = index.valid and index.predicate is None
+        is_complete = index.valid and index.predicate is None and not index.has_own_equality
         if index.holds_rows or not is_complete or {part.number for part in parts} != wanted:
             continue
         if not index.is_searchable or not all(compares_like_parent(part.number, part.locale) for part in parts):

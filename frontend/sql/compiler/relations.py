@@ -18,6 +18,7 @@ from frontend.evaluation import costs
 from frontend.sql.compiler.codegen import Binding, Scope, row_bindings, row_code
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.pushdown import plan_filter
+from frontend.sql.compiler.scans import ctid_precondition
 from frontend.sql.compiler.subquery_lookups import filter_with_lookups, with_lookups
 from frontend.sql.executor import operators, spilling
 from frontend.sql.executor.cte_rows import CteRows
@@ -65,10 +66,14 @@ def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: N
                 pipe.function.line(line)
             consume(inner)
 
-    pipe.row_goal = goal
-    if is_on_scan:
-        pipe.filter_columns = references(node.condition)
-    pipe.produce(node.input, scope, needed | references(node.condition), passed)
+    pipe.row_goal, used = goal, references(node.condition)
+    if isinstance(node.input, logical.Scan):
+        pipe.filter_columns = used
+        if logical.CTID in node.input.attributes:
+            with pipe.function.only_if(ctid_precondition(pipe, node.input, node.condition, scope)):
+                pipe.produce(node.input, scope, needed | used, passed)
+            return
+    pipe.produce(node.input, scope, needed | used, passed)
 
 
 def produce_one_time_filter(

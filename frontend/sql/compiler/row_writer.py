@@ -35,7 +35,6 @@ from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size, value_bytes
-from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.exclusion import Exclusion
 from frontend.sql.compiler.expressions import is_atom, plain_function
@@ -139,6 +138,7 @@ class RowWriter:
         others = [bound for bound in target.indexes if not bound.index.holds_rows]
         self.secondary = [bound for bound in others if bound.index.is_ordered]
         self.inverted = [bound for bound in others if bound.index.is_inverted]
+        self.without_entries = [bound for bound in others if bound.index.structure == "none"]
         self.referable = frozenset(self.table.row_key).union(
             *[
                 [part.number for part in bound.index.key]
@@ -468,13 +468,7 @@ class _WriterSource:
             tests = " or ".join([f"{row}[{number - 1}] is None" for number in numbers])
             function.line(f"if {tests}: raise {writer}.not_null_violation({row}, context)")
         strict = self._scope(row, True)
-        changed_ids = {self.target.row_ids[number - 1] for number in touched}
-        for constraint, expression in self.target.checks:
-            used = references(expression)
-            # Skip a validated, immutable constraint that depends only on unchanged columns: it still holds.
-            holds = constraint.validated and changed is not None and used and not used & changed_ids
-            if holds and is_immutable(expression):
-                continue
+        for constraint, expression in self.target.checks:  # Also for unchanged columns: a function may have changed.
             with function.block(f"if {self.expressions.fails(expression, strict)}:"):
                 function.line(f"raise {writer}.check_violation({constraint.name!r}, {row}, context)")
         if bound and changed is None:
@@ -546,6 +540,12 @@ class _WriterSource:
             function.line(f"{name} = {make}({', '.join(keys)})")
         return name
 
+    def _evaluate(self, function: Function, indexes: list[logical.BoundIndex], row: str = "row") -> None:
+        """Emit the expressions of indexes without entries, whose errors reject the row as in any other index."""
+        for bound in indexes:
+            with self._if_indexed(function, bound, row):
+                function.line(self.expressions.tuple_of(bound.keys, self._scope(row, True)))
+
     def _lists(self, bound: logical.BoundIndex) -> str:
         """Return the name of the index's `EntryLists`, or "" if it has none."""
         return self.module.bind(EntryLists(self.storage, bound.index), "lists") if bound.index.has_entry_lists else ""
@@ -600,6 +600,7 @@ class _WriterSource:
             function.line("suffix = key[6:]")
         puts = [(bound, *self._check_entry(function, bound)) for bound in self.writer.secondary]
         self._exclude(function, self.writer.secondary, "row, context")
+        self._evaluate(function, self.writer.without_entries)
         is_private = "" if self.table.row_key else ", True"  # No other transaction has the new row id.
         function.line(f"transaction.put(key, {encode}(row), {INSERT}{is_private})")
         for bound, entry, kind in puts:
@@ -710,8 +711,9 @@ class _WriterSource:
 
     def write_items(self, index_oid: int) -> None:
         function = self._function("items", ["row", "key", "context=None"])
-        bound = next(item for item in self.writer.inverted if item.index.oid == index_oid)
-        function.finish(f"[item + key[6:] for item in {self._items(function, bound, 'row')}]")
+        self._evaluate(function, [item for item in self.writer.without_entries if item.index.oid == index_oid])
+        bound = next((item for item in self.writer.inverted if item.index.oid == index_oid), None)
+        function.finish(f"[item + key[6:] for item in {self._items(function, bound, 'row')}]" if bound else "[]")
 
     def write_scanned(self, index_oid: int | None) -> None:
         """Generate `scanned`, which decodes only the columns that keys need and leaves the row bytes as is."""
@@ -719,7 +721,8 @@ class _WriterSource:
         secondary = [bound for bound in self.writer.secondary if moves or bound.index.oid == index_oid]
         inverted = [bound for bound in self.writer.inverted if moves or bound.index.oid == index_oid]
         row_key = self.table.row_key if moves else ()
-        used = {identity for bound in (*secondary, *inverted) for identity in references((bound.keys, bound.predicate))}
+        evaluated = [bound for bound in self.writer.without_entries if moves or bound.index.oid == index_oid]
+        used = references(tuple([(bound.keys, bound.predicate) for bound in (*secondary, *inverted, *evaluated)]))
         wanted = {number for number, identity in enumerate(self.target.row_ids, 1) if identity in used} | set(row_key)
         function = self._function("scanned", ["transaction", "pairs", "context=None"])
         function.line("found = []; append = found.append")
@@ -729,6 +732,7 @@ class _WriterSource:
                 function.line(f"key = {self._row_key('row')}")
                 function.line(f"append((key, value, {MOVED}))")
             self._append_entries(function, secondary, inverted)
+            self._evaluate(function, evaluated)
         function.finish("found")
 
     def write_insert_many(self) -> None:
@@ -761,6 +765,7 @@ class _WriterSource:
                 function.line(f"if {is_taken('key', 0)}: {self._duplicate(None, [], 'row', 'key')}")
             if self.writer.secondary or self.writer.inverted:
                 function.line("suffix = key[6:]")
+            self._evaluate(function, self.writer.without_entries)
             function.line(f"entries[key] = ({encode}(row), row_kind)")
             for bound in self.writer.secondary:
                 with self._row_entry(function, bound) as (entry, unique, values):
@@ -792,6 +797,7 @@ class _WriterSource:
             function.line(f"key = {self._row_key('row', 'row_id')}")
             function.line(f"append((key, {encode}(row), row_kind))")
             self._append_entries(function, self.writer.secondary, self.writer.inverted)
+            self._evaluate(function, self.writer.without_entries)
         function.line("transaction.put_private(found)")
         function.finish("len(rows)")
 
@@ -880,7 +886,12 @@ class _WriterSource:
                         duplicate = self._duplicate(bound, values, "new", names.new)
                         with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
                             function.line(f"if transaction.is_taken({names.new}, key, {strength}): {duplicate}")
-            self._exclude(function, [bound], "new, context, key", f"if {names.new} != {names.old}: ")
+            if bound.operators:  # Different spatial values can have the same entry.
+                is_changed = f"{names.new} != {names.old} or {self._inputs_differ(bound)}"
+                self._exclude(function, [bound], "new, context, key", f"if {is_changed}: ")
+        for bound in concerned(self.writer.without_entries):
+            with function.block(f"if {self._inputs_differ(bound)}:"):
+                self._evaluate(function, [bound], "new")
         kind = self._update_kind(touched)
         if moves:
             with function.block("if new_key != key:"):
@@ -907,15 +918,19 @@ class _WriterSource:
     def _if_inputs_differ(self, function: Function, bound: logical.BoundIndex) -> AbstractContextManager[object]:
         """Open a block that an UPDATE skips if it stores the same values in the columns of an index on a function.
 
-        PostgreSQL does not call the function then. The stored forms are compared, because 1.0 equals 1.00.
+        PostgreSQL does not call the function then.
         """
         if not bound.index.has_entry_lists:
             return nullcontext()
+        return function.block(f"if new_key != key or {self._inputs_differ(bound)}:")
+
+    def _inputs_differ(self, bound: logical.BoundIndex) -> str:
+        """Return a test whether an UPDATE changes the index's columns. It compares stored forms, as 1.0 equals 1.00."""
         used = references((bound.keys, bound.predicate))
         places = [place for place, identity in enumerate(self.target.row_ids) if identity in used]
         encode = self.module.bind(row_encoder([self.table.columns[place] for place in places]), "encode_inputs")
         old, new = [f"{encode}([{', '.join([f'{row}[{place}]' for place in places])}])" for row in ("old", "new")]
-        return function.block(f"if new_key != key or {old} != {new}:")
+        return f"{old} != {new}"
 
     def _move_items(self, function: Function, bound: logical.BoundIndex) -> None:
         """Emit the changes of an UPDATE to an inverted index: delete removed items and add new ones.

@@ -12,14 +12,16 @@ from functools import partial
 from typing import Any
 
 from frontend.builtin.registry import SCALARS
+from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.pushdown import WEIGHT, PushdownPlan
-from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_hints, spatial, spilling
+from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_hints, row_tids, spatial, spilling
 from frontend.sql.executor.numeric_cache import stored_numbers
 from frontend.sql.executor.values import flattened
 from frontend.sql.functions import key_conversions
-from frontend.sql.plan import logical
+from frontend.sql.functions.comparison_operators import OPERATORS
+from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.physical import AccessPath, Bound, Conversion, DistanceOrder
 from frontend.sql.plan.walk import is_repeatable, references
@@ -40,13 +42,47 @@ RANGE_WORK = 16  # What starting a range scan counts toward `WORK_MAX`.
 ROW_WORK = 4
 _SIGNED = (oids.INT2, oids.INT4, oids.INT8)
 _FROM_KEY = frozenset([logical.ROW_KEY, logical.CTID, logical.XMIN])
-_NOT_FROM_ROW = _FROM_KEY | {logical.TABLEOID, logical.CMIN, logical.CMAX, logical.XMAX}
+_NOT_FROM_ROW = _FROM_KEY - {logical.CTID} | {logical.TABLEOID, logical.CMIN, logical.CMAX, logical.XMAX}
 
 
 def produce_scan(pipe: Pipeline, node: logical.Scan, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit a table scan along the access path that the planner chose."""
     path = node.path if isinstance(node.path, AccessPath) else None
     _scan_path(_Reader(pipe, node, needed, consume), path, scope)
+
+
+def ctid_precondition(pipe: Pipeline, scan: logical.Scan, condition: logical.Expression, scope: Scope) -> str:
+    """Emit checks of the values that a scan's filter compares ctid with, and return a test whether rows can pass.
+
+    The test, which may be "", spares a client that reads a table in ranges of pages a full scan for each range.
+    """
+    own, tests = scan.columns[scan.attributes.index(logical.CTID)].id, []
+
+    def is_known(value: object) -> bool:
+        return not (walk.has_effects(value) or walk.free_columns(value) or walk.contains(value, logical.Scan))
+
+    for item in walk.walk_local(condition):
+        values: tuple[logical.Expression, ...]
+        match item:
+            case logical.Call(operator=symbol, arguments=(logical.ColumnRef() as column, value)):
+                values = (value,)
+            case logical.Call(operator="=" as symbol, arguments=(value, logical.ColumnRef() as column)):
+                values = (value,)
+            case logical.InList(operand=logical.ColumnRef() as column):
+                symbol, values = "=", item.items
+            case logical.Quantified(operand=logical.ColumnRef() as column, comparison=logical.Call(operator="=")):
+                symbol, values = "=", (item.array,)
+            case _:
+                continue
+        if column.id != own or symbol not in OPERATORS or not is_known(values):
+            continue
+        if symbol in ("=", "<>"):
+            check = pipe.module.bind(row_tids.check_lookups, "check_lookups")
+            pipe.function.line(f"{check}({pipe.expressions.tuple_of(values, scope)})")
+        elif item in walk.conjuncts(condition):
+            may_pass = pipe.module.bind(partial(row_tids.may_pass, OPERATORS[symbol]), "may_pass")
+            tests.append(f"{may_pass}({pipe.code(values[0], scope)})")
+    return " and ".join(tests)
 
 
 def _scan_path(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
@@ -80,10 +116,7 @@ class _Reader:
         attributes = {attribute for _, attribute in self.wanted}
         self.with_key = bool(attributes & _FROM_KEY)
         self.with_row = bool(attributes - _NOT_FROM_ROW)
-        types = [self.table.columns[number - 1].type for number in self.table.key_columns]
-        self._has_integer_key = len(types) == 1 and types[0] in _SIGNED
-        if logical.CTID in attributes and self._has_integer_key and not self.table.row_key:
-            self.with_row = True
+        self.stored = ""  # The source of the row's stored bytes
         self.row = self.module.fresh("r")
         self.key = self.module.fresh("k")
         first, pipe.filter_columns = pipe.filter_columns, None
@@ -201,6 +234,7 @@ class _Reader:
 
     def decode_value(self, value: str) -> None:
         """Emit code that decodes the stored bytes `value` into `self.row`, if the row is needed."""
+        self.stored = value
         if self.with_row:
             self.function.line(f"{self.row} = {self.decode}({value})")
 
@@ -222,15 +256,15 @@ class _Reader:
         if attribute == logical.ROW_KEY:
             return Binding(self.key, False)
         if attribute == logical.CTID:
-            if self._has_integer_key and not self.table.row_key:
-                return Binding(f"divmod({self.row}[{self.table.key_columns[0] - 1}], 65536)", False)
-            tid = key_ranges.tid_of_integer if self._has_integer_key else key_ranges.tid_of
-            return Binding(f"{self.module.bind(tid, 'tid')}({self.key})", False)
+            tid = self.module.bind(row_tids.tid_maker(self.table), "tid")
+            return Binding(f"{tid}({self.key}, {self.stored})", False)
         if attribute == logical.XMIN:
             version = self.module.bind(operators.row_version, "row_version")
             return Binding(f"{version}(state.transaction, {self.reads}, {self.key})", False)
         if attribute == logical.TABLEOID:
             return Binding(str(self.table.oid), False)
+        if attribute != logical.XMAX:
+            raise unsupported("reading the system column cmin or cmax of a table")
         return Binding("0", False)
 
 
@@ -620,6 +654,7 @@ def _hinted_point(reader: _Reader, path: AccessPath, scope: Scope, number: str) 
     found = function.local(f"{module.bind(find, 'find_row')}({reader.reads}, {number})", "f")
     with function.block(f"if {found} is not None:"):
         function.line(f"{reader.key}, {reader.row} = {found}")
+        reader.stored = f"{reader.reads}.peek({reader.key})"
         reader.emit(scope)
 
 

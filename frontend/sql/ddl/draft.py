@@ -42,7 +42,8 @@ creation order).
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import NamedTuple
 
 import msgspec
@@ -53,7 +54,15 @@ from frontend.transaction.locks import MustRetry
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import KEY_SHARE, Transaction
 from frontend.transaction.visibility import Reader
-from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE, UNIQUE_DELETE, UNIQUE_PUT, UPDATE
+from frontend.transaction.write_buffer import (
+    DELETE,
+    ENTRY_DELETE,
+    INSERT,
+    KEY_UPDATE,
+    UNIQUE_DELETE,
+    UNIQUE_PUT,
+    UPDATE,
+)
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -169,6 +178,11 @@ def storage_key(storage_id: int) -> bytes:
 def identifier_key(oid: int) -> bytes:
     """Return the storage key that marks an OID as allocated."""
     return _IDENTIFIER_PREFIX + _U32.pack(oid)
+
+
+def _build_key(table: Table, index: Index) -> bytes:
+    """Return a key that a transaction writes when it builds the index."""
+    return keys.prefix(table.storage, index.index_id) if is_temporary(index.oid) else object_key(index.oid)
 
 
 def _namespace_of(item: CatalogObject) -> int:
@@ -412,19 +426,40 @@ class CatalogDraft:
             if item is not None and any(each.version > snapshot for each in (item, *indexes)):
                 raise MustRetry
 
-    def require_indexes_in(self, view: Reader, relations: Iterable[tuple[int, int]]) -> None:
-        """Raise 55006 if this transaction has built an index on one of a plan's tables since it opened `view`."""
+    def note_build(self, table: Table, index: Index) -> None:
+        """Record that the transaction builds an index. A temporary one has no catalog row that would show it."""
+        if is_temporary(index.oid):
+            self._transaction.put(_build_key(table, index), b"", ENTRY_DELETE)
 
-        def is_newer(index: Index) -> bool:
-            return view.written(object_key(index.oid)) != self._transaction.written(object_key(index.oid))
+    def indexes_after(self, view: Reader, tables: Iterable[int]) -> list[Index]:
+        """Return the indexes that this transaction has built on the tables with these OIDs since it opened `view`.
 
-        for table in [self.catalog.objects.get(oid) for oid, _ in relations]:
+        Raises:
+            SqlError: 55006 if it has moved the rows of such a table under their primary key.
+        """
+        found = []
+        for table in map(self.catalog.objects.get, tables):
             if isinstance(table, Table) and (table.oid not in self.new_oids or view.written(object_key(table.oid))):
-                for index in filter(is_newer, self.catalog.indexes_of(table)):
-                    message = (
-                        f'a non-volatile function cannot read "{table.name}" in the statement that built "{index.name}"'
-                    )
-                    raise SqlError("55006", message, hint="Call the function in a separate statement.")
+                for index in self.catalog.indexes_of(table):
+                    if view.written(key := _build_key(table, index)) != self._transaction.written(key):
+                        found.append(index)
+        for index in found:
+            if index.holds_rows:
+                name = self.catalog.table(index.table).name
+                message = f'a non-volatile function cannot read "{name}" in the statement that built "{index.name}"'
+                raise SqlError("55006", message, hint="Call the function in a separate statement.")
+        return found
+
+    @contextmanager
+    def hiding(self, indexes: Iterable[Index]) -> Iterator[None]:
+        """Keep the plans that are made in the block from using these indexes."""
+        catalog = self.catalog
+        try:
+            hidden = {index.oid: msgspec.structs.replace(index, valid=False) for index in indexes}
+            self.catalog = catalog.replace({**hidden}, next(own_versions))
+            yield
+        finally:
+            self.catalog = catalog
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""

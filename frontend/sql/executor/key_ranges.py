@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from hashlib import blake2b
 from struct import Struct
 from typing import Any
 
@@ -225,20 +224,3 @@ def distinct_lookup_values(values: Sequence[Any] | None, type_oid: int, key: Cal
     if key is None:
         return [*{value: None for value in values if value is not None}]  # preemptible even if hashes collide
     return list({key(value): value for value in values if value is not None}.values())
-
-
-def tid_of(row_key: bytes) -> tuple[int, int]:
-    """Return a row's ctid as (block, offset), which is unique within the table.
-
-    It is derived from the row key's suffix, or from a hash of it if the suffix is long. The block number can exceed
-    PostgreSQL's 32 bits.
-    """
-    suffix = row_key[6:]
-    number = int.from_bytes(suffix if len(suffix) <= 16 else blake2b(suffix, digest_size=16).digest(), "big")
-    return number >> 16, number & 0xFFFF
-
-
-def tid_of_integer(row_key: bytes) -> tuple[int, int]:
-    """Return the ctid of a row whose key is a single integer. The row with key 1 has ctid (0,1)."""
-    number = int.from_bytes(row_key[6:], "big") ^ 1 << 8 * (len(row_key) - 6) - 1
-    return number >> 16, number & 0xFFFF

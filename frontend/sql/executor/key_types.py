@@ -19,7 +19,7 @@ from frontend.types.casts import CastPath, find_cast
 from frontend.types.collators import collator_of, equality_key, same_order
 from frontend.types.registry import hash_key
 from storage.catalog.objects import SPATIAL_CLASSES, Constraint, KeyPart, Locale, Table
-from storage.catalog.type_oids import form_of
+from storage.catalog.type_oids import CASELESS_TEXT, form_of
 from storage.encoding.keys import KeyColumn
 
 Values = tuple[Any, ...]
@@ -50,7 +50,7 @@ def part_column(type_oid: int, part: KeyPart) -> KeyColumn:
     """Return the encoding of one part of an index key, whose values have the given type."""
     if part.operator_class in SPATIAL_CLASSES:
         return KeyColumn(type_oid, collator=Curve(SPATIAL_CLASSES[part.operator_class]))
-    return KeyColumn(type_oid, True, part.descending, part.nulls_first, collator_of(part.locale))
+    return KeyColumn(part.compared_as or type_oid, True, part.descending, part.nulls_first, collator_of(part.locale))
 
 
 def has_same_equality(one: Locale | None, other: Locale | None) -> bool:
@@ -126,6 +126,7 @@ def _converters(source: tuple[int, ...], target: tuple[int, ...]) -> tuple[Conve
 
 
 def _converter(source: int, target: int) -> Convert:
+    source = oids.TEXT if source == CASELESS_TEXT else source  # The referenced key decides whether case matters.
     there = find_cast(source, target, "assignment")
     back = find_cast(target, source, "implicit")
     if there is None:

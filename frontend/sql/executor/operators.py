@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import zip_longest
 from typing import Any
+from zlib import crc32
 
 from frontend.errors import SqlError
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.visibility import Reader
+from storage.encoding.keys import TEMPORARY_KEYS
 
 MEMO_ENTRIES_MAX = 10_000
 
@@ -149,5 +151,7 @@ def row_version(transaction: Transaction, reader: Reader, key: bytes) -> int:
     """
     if reader.written(key) is not None:
         return transaction.txid & 0xFFFFFFFF
+    if key >= TEMPORARY_KEYS:  # These rows have no versions, but optimistic locking must still notice a change.
+        return crc32(reader.peek(key) or b"")
     found = reader.store.get_version(key, reader.snapshot)
     return found[0] & 0xFFFFFFFF if found is not None else 0

@@ -166,7 +166,7 @@ class EstimatedWork:
         changed = {target.row_ids[number - 1] for number in assigned}
         for bound in target.indexes:
             is_unchanged = kind == "update" and not is_moved and changed.isdisjoint(walk.references(bound))
-            if is_unchanged or bound.index.holds_rows:
+            if is_unchanged or bound.index.holds_rows or bound.index.structure == "none":
                 continue
             mean = self._mean_bytes(table, bound.index)
             entries = max(mean / INVERTED_ENTRY_BYTES, 1.0) if bound.index.is_inverted else 1.0

@@ -18,7 +18,7 @@ from frontend.builtin.registry import SCALARS, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
-from frontend.types import oids, tsquery, tsvector
+from frontend.types import oids, tids, tsquery, tsvector
 from frontend.types.arrays import vector_key
 from frontend.types.characters import bpchar_key, char_to_byte
 from frontend.types.datetime import (
@@ -145,7 +145,9 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
     """Register the function for one operator and pair of types. Unsupported types are skipped."""
     compare = OPERATORS[symbol]
     pair = {left, right}
-    if any(pair <= group for group in _PLAIN_GROUPS):
+    if pair == {oids.TID} and symbol not in ("=", "<>"):
+        scalar(name)(tids.ordering(compare))
+    elif any(pair <= group for group in _PLAIN_GROUPS):
         template = f"({{0}} {_PYTHON[symbol]} {{1}})"
         scalar(name, inline=template)(compare)
     elif pair <= _FLOATS:

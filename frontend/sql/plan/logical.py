@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 # Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
 ROW_KEY = -100  # the row's key in the storage view, without the timestamp (bytes)
 WHOLE_ROW = -101  # the stored row for UPDATE and DELETE: a list indexed by attribute number - 1, with dropped columns
-CTID = -1  # tid text derived from the row key
+CTID = -1  # derived from the key and the contents of the row
 XMIN = -2  # low 32 bits of the id of the transaction that wrote the row version
 CMIN = -3
 XMAX = -4
@@ -948,7 +948,8 @@ class Update(Plan):
 
     For each row to update, `source` produces ROW_KEY as `key_id`, WHOLE_ROW as `row_id`, and the columns that SET
     needs. In SET expressions, `target.row_ids` refer to the old row (the scan of the target produces these ids). In
-    RETURNING they refer to the new row, and the columns of other tables are unchanged.
+    RETURNING they refer to the new row, and the columns of other tables are unchanged. The same holds for
+    `ctid_id`, which is 0 unless the statement uses the target's ctid.
     """
 
     target: WriteTarget
@@ -957,6 +958,7 @@ class Update(Plan):
     row_id: int
     assignments: tuple[tuple[int, Expression], ...]
     returning: tuple[Expression, ...]
+    ctid_id: int = 0
 
 
 @plan_node

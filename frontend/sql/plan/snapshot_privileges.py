@@ -458,10 +458,8 @@ def _has_lost_partition(principal: Principal, then: Table, snapshot: Snapshot) -
 def _reads_dropped_column(one: RequiredPrivileges, now: Table) -> bool:
     then, read = one.relation, one.selected
     assert isinstance(then, Table)
-    if one.needed() != {"r"}:  # Constraints and their errors see the whole row.
+    if one.needed() != {"r"} or WHOLE_RELATION in read:  # Constraints, their errors and ctid see the whole row.
         return has_lost_values(then.columns, now.columns)
-    if WHOLE_RELATION in read:  # ctid is derived from the row key
-        read = read.union(then.row_key)
     return has_lost_values(*[[each for each in table.columns if each.number in read] for table in (then, now)])
 
 

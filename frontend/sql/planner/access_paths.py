@@ -193,7 +193,7 @@ def _stored_shape(table: Table, index: Index | None, catalog: Catalog | None) ->
         shape = KeyShape(None, keys, tuple(row_key_columns(table)), True, False, ())
     else:
         assert catalog is not None
-        if (bound := bound_parts(table, index, catalog)) is None:
+        if index.has_own_equality or (bound := bound_parts(table, index, catalog)) is None:
             return None
         columns = tuple([part_column(part.type, key) for part, key in zip(bound[0], index.key, strict=True)])
         if not index.is_inverted and not all(is_indexable(column.type) for column in columns):
@@ -317,6 +317,8 @@ def _has_order(match: _Match, collator: Collator | None, part: int = 0) -> bool:
 
 def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:
     """Attach the conversion needed to compare the key with `value_type`, or return None if none exists."""
+    if value_type == oids.TID and match.kind[0] in "<>":  # Keys do not order rows among page positions.
+        return None
     if is_key_compatible(key.type, value_type):
         return match
     convert = BETWEEN_TYPES.get((key.type, value_type))

@@ -34,7 +34,9 @@ select rank(3) within group (order by id) from a;
 select rank(3) within group (order by id), dense_rank(3) within group (order by id desc), percent_rank(3) within group (order by id), cume_dist(3) within group (order by id) from a;
 select rank(3.5) within group (order by id) from a;
 select count(*) from a where ctid > '(0,0)';
+-- diverges: rows are not stored in pages
 select count(*) from a where ctid >= '(0,1)' and ctid < '(0,3)';
+-- diverges: rows are not stored in pages
 select count(*) from a where ctid = any (array['(0,1)', '(0,2)']::tid[]);
 select '(0,1)'::tid < '(0,2)'::tid, '(0,1)'::tid::text;
 create table q (id int primary key, done int);
@@ -47,8 +49,8 @@ select id from a where not ((id, c1) <= any (select k, v / 10 from d)) order by 
 select id from a where id = any (select k from d where v > c1 * 10 - 5) order by id;
 select id from a where exists (select from (select k + 1 as z from d where k < a.id) s where z > 3) order by id;
 select id from a where exists (select a.id from d where k = c1) order by id;
-select id, ctid from a order by ctid;
-select min(ctid), max(ctid) from a;
+select id from a order by ctid;
+select id from a where ctid in ((select min(ctid) from a), (select max(ctid) from a)) order by id;
 select id from a where ctid in (select max(ctid) from a group by id % 2) order by id;
 select id, array_agg(c1) from a group by id, c2 || '{1}'::text having id < 3 order by id;
 select array[id] || '{1}'::int[] from a group by array[id] || '{1}'::int[] order by 1;

@@ -23,6 +23,7 @@ from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts import indexes, table_rewrite
+from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
@@ -497,7 +498,7 @@ def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str
     numbers = [column.number for column in referenced]
     if len(set(numbers)) != len(numbers):
         raise SqlError("42830", "foreign key referenced-columns list must not contain duplicates")
-    deferrable = False
+    deferrable, refused = False, None
     for index in catalog.indexes_of(table):
         parts = [part.number for part in index.key]
         is_usable = index.unique and index.valid and index.predicate is None
@@ -506,7 +507,11 @@ def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str
         if not index.immediate:
             deferrable = True
             continue
-        return index, referenced
+        if not index.has_own_equality:
+            return index, referenced
+        refused = index
+    if refused is not None:
+        raise unsupported(f'a foreign key to the index "{refused.name}" with an operator class of another type')
     if deferrable:
         raise SqlError("55000", f'cannot use a deferrable unique constraint for referenced table "{table.name}"')
     raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{table.name}"')
@@ -516,7 +521,7 @@ def _check_types(environment: DdlEnvironment, name: str, columns: list[Column], 
     types = Types(environment.draft.catalog)
     for column, target in zip(columns, referenced, strict=True):
         mine, theirs = types.plain(column.type), types.plain(target.type)
-        if mine == theirs or operator_named("=", theirs, mine) is not None:
+        if is_key_compatible(mine, theirs) or operator_named("=", theirs, mine) is not None:
             continue
         cast = cast_between(mine, theirs)
         if cast is not None and cast.context == "i":

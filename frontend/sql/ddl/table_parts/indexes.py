@@ -27,7 +27,7 @@ from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import index_jobs, table_rewrite, vector_indexes
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES, resolve_collation
-from frontend.sql.executor.key_types import has_same_equality
+from frontend.sql.executor.key_types import has_same_equality, is_key_compatible
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.system_catalog import registry
@@ -49,6 +49,10 @@ KEY_COLUMNS_MAX = 32
 _SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)
 _INVERTED_BY = ("bloom", "hstore", "intarray", "pg_trgm")
 """The extensions whose operator classes make an inverted index."""
+_STRING_CLASSES = {
+    **dict.fromkeys(("text_ops", "text_pattern_ops", "varchar_ops", "varchar_pattern_ops", "gist_text_ops"), oids.TEXT),
+    **dict.fromkeys(("bpchar_ops", "bpchar_pattern_ops", "gist_bpchar_ops"), oids.BPCHAR),
+}
 
 
 def check_unique_index(table: Table, index: Index) -> None:
@@ -63,7 +67,8 @@ def check_unique_index(table: Table, index: Index) -> None:
                 f"unsupported {kind} constraint with partition key definition",
                 detail=f"{kind} constraints cannot be used when partition keys include expressions.",
             )
-        if not any(each.number == part.number and has_same_equality(each.locale, part.locale) for each in index.key):
+        alike = [each for each in index.key if has_same_equality(each.locale, part.locale) and not each.compared_as]
+        if not any(each.number == part.number for each in alike):
             column = table.columns[part.number - 1].name
             raise SqlError(
                 "0A000",
@@ -121,6 +126,8 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
     """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
     binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
     for part, name in zip(index.key, index.operators, strict=False):
+        if part.compared_as:
+            raise unsupported("an exclusion constraint with an operator class of another type")
         value = logical.CaseValue(type=part.type)
         call = make_operator(binding, name, value, value, 0)
         types = (
@@ -401,6 +408,7 @@ def key_part(
             raise unsupported(f"{use} on values of type {Types(catalog).name(type_oid)}")
     if (added := extension_class(catalog, operator_class, type_oid, method)) is not None:
         environment.draft.rely_on(catalog.extensions[added.extension].oid)
+    compared_as = _compared_as(catalog, operator_class, type_oid) if needs_keys else 0
     return KeyPart(
         number=number,
         expression=expression,
@@ -410,9 +418,16 @@ def key_part(
         nulls_first=element.descending if element.nulls_first is None else element.nulls_first,
         operator_class=operator_class,
         collation=collation if written and collation != own else 0,
-        locale=_key_locale(environment, element, method, collation, type_oid),
+        locale=_key_locale(environment, element, method, collation, compared_as or type_oid),
         class_options=tuple(options.items()),
+        compared_as=compared_as,
     )
+
+
+def _compared_as(catalog: Catalog, operator_class: str | None, type_oid: int) -> int:
+    """Return `KeyPart.compared_as`. Among binary-coercible types, only the strings differ in which values are equal."""
+    wanted = _STRING_CLASSES.get(operator_class or "", 0)
+    return 0 if is_key_compatible(wanted, Types(catalog).base(type_oid)[0]) else wanted
 
 
 def _spatial_class(catalog: Catalog, element: ast.IndexElement, type_oid: int, method: IndexMethod) -> str | None:
@@ -467,13 +482,15 @@ def _operator_class(
     if element.opclass_options and method in ("gist", "brin"):
         raise unsupported(f'a parameter of the operator class "{name}"', hint="Omit the parameters in parentheses.")
     for row in system_facts.builtin_rows("pg_opclass"):
-        _, method_oid, class_name, _, _, _, input_type, is_default, _ = row
+        oid, method_oid, class_name, _, _, _, input_type, is_default, _ = row
         if method_oid != ACCESS_METHODS[method] or class_name != name:
             continue
-        if not is_binary_coercible(type_oid, input_type):
+        if not is_binary_coercible(base, input_type):
             raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')
         if element.opclass_options:
             raise SqlError("22023", f"operator class {name} has no options")
+        if name in ("bpchar_ops", "oid_ops"):  # They also accept types whose default is another class.
+            is_default = oid == default_operator_class(base, method)
         return None if is_default and default is None else name, {}
     raise SqlError("42704", f'operator class "{name}" does not exist for access method "{method}"')
 

@@ -62,6 +62,8 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
     except SqlError as error:
         error.message = error.message.replace("index expression", "partition key expression")
         raise
+    if part.compared_as or part.operator_class == "oid_ops":
+        raise unsupported("a partition key with an operator class of another type")
     collator = collator_of(part.locale)
     if strategy != "r" and (collator is None or collator.is_exact):
         part = replace(part, locale=None)  # Equality is all that routing needs, and no version of ICU changes it.

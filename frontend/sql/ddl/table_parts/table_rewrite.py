@@ -143,6 +143,7 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
     Raises:
         SqlError: 23505 for duplicate keys in a unique index, 23502 for a NULL in a primary key.
     """
+    environment.draft.note_build(table, index)
     first = first_step(table, index) if _may_derive(environment, table, index) else None
     if first is not None:
         names.require_unused(environment, table, "rebuild or validate")
@@ -150,8 +151,7 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
         if (yield from environment.derive_index(first)):
             return
     # Compiling a writer is a quarter of the time of loading a schema. An expression may fail even without rows.
-    has_expressions = index.predicate is not None or any(part.expression is not None for part in index.key)
-    if has_expressions or any(_stored_rows(environment, table, 1)):
+    if index.has_expressions or any(_stored_rows(environment, table, 1)):
         yield from as_owner(environment, table, _build_index(environment, table, index))
 
 
@@ -253,9 +253,7 @@ def entries_maker(
 ) -> Callable[[Row, bytes], list[tuple[bytes, bytes, bool]]]:
     """Return a function that maps (row, row key) to the row's index entries as (key, value, is_unique)."""
     writer, context = table_writer(environment, table), environment.context
-    if index.structure == "none":
-        return lambda row, key: []
-    if index.is_inverted:
+    if not index.is_ordered:
         items_of = writer.items_maker(index.oid)
         return lambda row, key: [(entry, key[keys.PREFIX_LENGTH :], False) for entry in items_of(row, key, context)]
     entry_of = writer.entry_maker(index.oid)
@@ -363,6 +361,8 @@ def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:
     """Rewrite a table whose primary key is a separate index, so that its rows are stored under that key."""
     records = under_primary_key(environment, in_new_storage(environment, table, only_moves=True))
     environment.draft.put(*records)
+    for index in records[1:]:
+        environment.draft.note_build(records[0], index)
     yield from rewrite_rows(environment, table, records[0])
 
 

@@ -104,7 +104,8 @@ def _operator_class(types: Types, subtype: int, named: TypeName | None) -> int:
         if method == ACCESS_METHODS["btree"] and class_name == name:
             if not is_binary_coercible(subtype, input_type):
                 raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(subtype)}')
-            if not is_default and name not in (
+            is_own = is_default and oid == default_operator_class(types.plain(subtype))
+            if not is_own and name not in (
                 "text_pattern_ops",
                 "varchar_ops",
             ):  # These two classes sort text in the same order that Boreal always uses.
