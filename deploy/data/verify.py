@@ -166,6 +166,8 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
             yield ": ".join([*group, f"{group_count - NAMED_MAX} more"])
     for name in integrity.skipped:
         yield f"{name}: not checked, because it calls a user-defined function or one that is not immutable"
+    for database, table in integrity.tables_to_reindex:
+        yield f"To repair the index entries, run in database {database}: REINDEX TABLE {table};"
     if count:
         yield 'See "Repairing violations" in docs/guides/troubleshoot.md.'
 

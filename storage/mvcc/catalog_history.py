@@ -64,6 +64,7 @@ class CatalogHistory:
         self._changed_objects: dict[int, CatalogObject | None] = {}  # applied but not yet in `newest`
         self._changed_version = 0
         self._filled: dict[bytes, int] = {}  # the key prefixes that those events wrote to, with a commit timestamp
+        self._released: dict[bytes, int] = {}  # the same for the prefixes that indexes have given up
         self.is_within_ddl = self.has_changes = False
         self.newest = self.load_catalogs(view.snapshot)
 
@@ -160,7 +161,8 @@ class CatalogHistory:
         records: Records = []
         if not event.part:
             if self.is_within_ddl:
-                self._changed_objects, self._filled = {}, {}  # the same event is being delivered again from its start
+                # The same event is being delivered again from its start.
+                self._changed_objects, self._filled, self._released = {}, {}, {}
             elif event.more:
                 records = self.advance()  # earlier changes take effect now, this event's with its last part
         self.is_within_ddl, self.has_changes = event.more, not event.more
@@ -181,8 +183,7 @@ class CatalogHistory:
                 table = earlier[before.table] if is_pending else self.newest.find(before.table)
                 if isinstance(table, Table):
                     for index_id in before.index_ids:
-                        place = keys.prefix(table.storage, index_id)
-                        records.append(dropped_record(place, event.commit_ts))
+                        self._released[keys.prefix(table.storage, index_id)] = event.commit_ts
         return records
 
     def advance(self) -> Records:
@@ -199,7 +200,9 @@ class CatalogHistory:
             if place >= keys.prefix(FIRST_USER_STORAGE_ID, 0) and not self.has_prefix(place):
                 dropped = place if self.has_prefix(place[:4] + bytes(2)) else place[:4]
                 records.append(dropped_record(dropped, max(commit_ts, self.newest.version)))
-        self._filled, self.has_changes = {}, False
+        # REINDEX CONCURRENTLY passes a prefix from one index to another.
+        records += [dropped_record(*each) for each in self._released.items() if not self.has_prefix(each[0])]
+        self._filled, self._released, self.has_changes = {}, {}, False
         return records
 
     def _set_catalogs(self, catalogs: Catalogs) -> None:

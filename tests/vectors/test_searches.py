@@ -422,3 +422,11 @@ def test_erasure_ends_the_process(db: Database) -> None:
     subprocess.run(command, check=True, capture_output=True)
     wait_until(lambda: process not in faiss_processes(db.server))
     db.nearest()
+
+
+def test_an_error_in_the_indexed_expression_rejects_the_row(db: Database) -> None:
+    create = "CREATE INDEX ON mixed USING hnsw ((v::vector(3)) vector_l2_ops)"
+    insert = "INSERT INTO mixed VALUES ('[1,2]')"
+    for first, second in ((create, insert), (insert, create)):
+        with pytest.raises(psycopg.errors.DataException, match="expected 3 dimensions"):
+            db.run(f"CREATE TABLE mixed (v vector); {first}; {second}")

@@ -4,6 +4,9 @@
                      └ cancel, statement_timeout ──▶ the job is canceled too; the index remains, marked invalid
 
 The node runs the build (`frontend.services.jobs.index_builds`), so it continues after a disconnect or a crash.
+
+REINDEX, CLUSTER and VACUUM FULL of many tables run here too, because they commit after each index. They would otherwise
+keep all tables locked, and could exceed the size limit of a transaction.
 """
 
 from __future__ import annotations
@@ -13,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import Signal
-from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
+from frontend.session.commands.ddl import SessionEnvironment, execute_ddl, require_alone
 from frontend.session.commands.lock_table import has_writers
-from frontend.session.commands.transactions import require_outside_block
+from frontend.sql.ddl.maintenance.reindex_cluster import index_of_step
 from frontend.sql.ddl.table_parts.index_jobs import defer
 from frontend.sql.parser import ast
 from frontend.transaction.locks import UPDATE, LockConflict
@@ -33,22 +36,28 @@ PAUSE_SECONDS_MAX = 1.0
 POLL_SECONDS_MIN = 0.002
 POLL_SECONDS_MAX = 0.1
 
-Concurrent = ast.CreateIndex | ast.Reindex
+Concurrent = ast.CreateIndex | ast.Reindex | ast.Vacuum | ast.Cluster
 
 
 class JobFailed(SqlError):
     """The error of a job that failed or was canceled, as opposed to an error of the statement that waits for it."""
 
 
+def commits_itself(node: Concurrent) -> bool:
+    """Check whether a statement needs `run`."""
+    if isinstance(node, ast.Vacuum):
+        return not node.analyze_only and any(option.name == "full" for option in node.options)
+    return node.relation is None or (not isinstance(node, ast.Cluster) and node.concurrently)
+
+
 def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Signal, None, str]:
-    """Commit the DDL, wait for the index build, and return the command tag.
+    """Commit the DDL, wait for its index builds, do the same for its later steps, and return the command tag.
 
     Raises:
         SqlError: Any error of the DDL or of the build; 25001 inside a transaction block or pipeline; 57014 if canceled.
     """
     block = client.block
-    what = "CREATE INDEX CONCURRENTLY" if isinstance(node, ast.CreateIndex) else "REINDEX CONCURRENTLY"
-    require_outside_block(client, what)
+    what = require_alone(client, node)
     if block.transaction is not None and block.transaction.must_propose:
         raise SqlError("25001", f"{what} cannot be executed within a pipeline")
     # Use READ COMMITTED regardless of the session's level, so that the DDL waits instead of failing on a conflict.
@@ -57,6 +66,8 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
     tag = yield from client.runner.until_committed(lambda: _define(client, node, environment))
     for job in environment.submitted:
         yield from _until_over(client, job)
+    for step in environment.later or ():
+        yield from run(client, step, arguments)
     return str(tag)
 
 
@@ -91,13 +102,14 @@ def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) ->
 
 def _define(client: Client, node: Concurrent, environment: SessionEnvironment) -> Generator[Signal, None, str]:
     transaction = client.block.current()
-    if transaction.read_only:
-        kind = "CREATE INDEX" if isinstance(node, ast.CreateIndex) else "REINDEX"
+    if transaction.read_only and not isinstance(node, ast.Vacuum):
+        kind = "CREATE INDEX" if isinstance(node, ast.CreateIndex) else type(node).__name__.upper()
         raise SqlError("25006", f"cannot execute {kind} in a read-only transaction")
     yield from _lock_table_with_backoff(client, node)
 
     def define() -> Generator[Signal, None, str]:
         environment.submitted.clear()
+        environment.later = None if client.context.is_rollback_only else []
         return (yield from execute_ddl(client, node, environment))
 
     return str((yield from client.runner.execute(define)))
@@ -109,15 +121,15 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     An open transaction can hold the table for a long time, and new writers would queue behind this request. The request
     therefore stays queued only briefly, and is repeated with exponential backoff.
     """
-    if node.relation is None:
+    if isinstance(node, ast.CreateIndex):
+        table = client.services.planner.resolve_relation(client.context, node.relation)
+        if not isinstance(client.context.catalog.objects.get(oid := table.oid), Table):
+            return  # the DDL statement reports the error
+        client.context.principal.require_owner(table)
+    elif isinstance(node, ast.Reindex) and node.concurrently and (index := index_of_step(client.context, node)):
+        oid = index.table
+    else:
         return
-    relation = client.services.planner.resolve_relation(client.context, node.relation)
-    if isinstance(node, ast.Reindex) and (not isinstance(relation, Index) or relation.valid):
-        return  # no index has to be built
-    oid = relation.table if isinstance(relation, Index) else relation.oid
-    if not isinstance(client.context.catalog.objects.get(oid), Table):
-        return  # the DDL statement reports the error
-    client.context.principal.require_owner(relation)
     transaction, lock_wait = client.block.current(), client.lock_wait
     row_locks, pause = transaction.lock_manager, QUEUED_SECONDS
     if row_locks is None or not has_writers(transaction, oid):

@@ -23,7 +23,7 @@ from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import invariants
 from frontend.sql.ddl.administration import schemas
-from frontend.sql.ddl.draft import CatalogDraft
+from frontend.sql.ddl.draft import CatalogDraft, share_of
 from frontend.sql.ddl.environment import EXECUTORS, Batch, DdlEnvironment, QueryRun, Steps, executes
 from frontend.sql.ddl.stored import definitions
 from frontend.sql.ddl.table_parts import table_rewrite
@@ -49,12 +49,13 @@ if TYPE_CHECKING:
 class SessionEnvironment:
     """The session's implementation of `DdlEnvironment`."""
 
-    __slots__ = ("_arguments", "_client", "submitted")
+    __slots__ = ("_arguments", "_client", "later", "submitted")
 
     def __init__(self, client: Client, arguments: Arguments) -> None:
         self._client = client
         self._arguments = arguments
         self.submitted: list[Job] = []
+        self.later: list[ast.Reindex] | None = None
 
     @property
     def transaction(self) -> Transaction:
@@ -171,6 +172,8 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
     ):
         detail = "Owners, privileges, roles or definitions have changed since the transaction's snapshot."
         raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
+    is_superuser = principal.is_superuser and environment.context.role_oid == environment.context.session_role_oid
+    draft.share = share_of(environment.context.session_role_oid, is_superuser=is_superuser)
     before, start = draft.catalog, len(draft.touched)
     try:
         tag = yield from run(environment, statement)
@@ -229,8 +232,8 @@ def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Step
     return tag
 
 
-def _require_alone(client: Client, statement: ast.Statement) -> None:
-    """Raise 25001 for a statement that PostgreSQL does not allow in a transaction block.
+def require_alone(client: Client, statement: ast.Statement) -> str:
+    """Raise 25001 for a statement that PostgreSQL does not allow in a transaction block. Return its name, or "".
 
     PostgreSQL runs these in several transactions. Applications should not come to rely on more than it allows.
     """
@@ -252,15 +255,16 @@ def _require_alone(client: Client, statement: ast.Statement) -> None:
         case ast.Cluster(relation=None):
             name = "CLUSTER"
         case _:
-            return
+            return ""
     require_outside_block(client, name)
+    return name
 
 
 def execute_ddl(
     client: Client, statement: ast.Statement, environment: SessionEnvironment
 ) -> Generator[Signal, None, str]:
     """Run a DDL statement in a session and return its command tag."""
-    _require_alone(client, statement)
+    require_alone(client, statement)
     block = client.block
     # The enclosing statement would go on with the catalog records that it has read before.
     if block.statement.refuses_ddl or is_checking_domain():

@@ -111,7 +111,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     if (handler := HANDLERS.get(type(node))) is not None:
         begun = handler(client, node, arguments)
         result = begun if isinstance(begun, CommandResult) else (yield from begun)
-    elif isinstance(node, concurrent_index.Concurrent) and node.concurrently:
+    elif isinstance(node, concurrent_index.Concurrent) and concurrent_index.commits_itself(node):
         result = CommandResult((yield from concurrent_index.run(client, node, arguments)))
     elif isinstance(node, ast.CreateIndex) and node.asynchronous and concurrent_index.must_defer(client, node):
         jobs = yield from concurrent_index.run_deferred(client, node, arguments)

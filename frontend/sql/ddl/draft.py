@@ -31,6 +31,10 @@ and each node uses its own residue modulo `STRIDE` to avoid collisions. That is 
 on indexes 2 and 3: if two nodes do choose the same identifier, the second to commit gets 40001. No counter is written,
 so concurrent DDL does not conflict on one. Gaps are harmless.
 
+Identifiers ascend through the first three quarters of their range. After that, a node probes that part at random for
+those that the stride or failed DDL have left unused. The last quarter consists of `SHARES` reserves, one for superusers
+and the others by the session's role, so that one role cannot use up all identifiers.
+
 Temporary objects take ascending numbers from separate ranges, which start at `FIRST_TEMPORARY_OID` and
 `keys.FIRST_TEMPORARY_STORAGE_ID`. They are in the draft like other objects, but no key is written for them and their
 dependencies are not locked.
@@ -42,8 +46,10 @@ creation order).
 from __future__ import annotations
 
 import struct
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from random import Random
 from typing import NamedTuple
 
 import msgspec
@@ -93,9 +99,13 @@ from storage.catalog.objects import (
     is_temporary,
 )
 from storage.encoding import keys
+from storage.store import NEWEST
 
 STRIDE = 16
 """Step between consecutive identifiers of a node. Up to this many nodes can run DDL without collisions."""
+
+SHARES = 32
+PROBES_MAX = 200
 
 LAST_TEMPORARY_OID = 0x7FFFFFFF
 """Clients read larger OIDs as negative numbers, and the system catalog uses them for synthetic OIDs."""
@@ -200,6 +210,24 @@ def _namespace_of(item: CatalogObject) -> int:
     return ROLE_NAMES if isinstance(item, Role) else item.schema
 
 
+class Space(NamedTuple):
+    """One kind of identifier: the prefix of the keys that mark them as used, their range, and a node's step."""
+
+    prefix: bytes
+    numbers: range
+    stride: int
+
+
+OIDS = Space(_IDENTIFIER_PREFIX, range(FIRST_USER_OID, type_oids.USER_BIT), STRIDE)
+STORAGE_IDS = Space(_STORAGE_PREFIX, range(FIRST_USER_STORAGE_ID, keys.FIRST_TEMPORARY_STORAGE_ID), STRIDE)
+TYPE_NUMBERS = Space(_TYPE_PREFIX, range(1, type_oids.NUMBER_MAX + 1), 1)
+
+
+def share_of(role: int, *, is_superuser: bool) -> int:
+    """Return the number of the reserve of identifiers for the sessions of the role with this OID."""
+    return 0 if is_superuser else 1 + role % (SHARES - 1)
+
+
 class IdentifierAllocator:
     """Allocates the OIDs and storage ids of one node.
 
@@ -209,36 +237,36 @@ class IdentifierAllocator:
 
     def __init__(self, node: int = 0) -> None:
         self._residue = node % STRIDE
-        self._last_oid = 0
-        self._last_storage_id = 0
-        self._last_type = 0
+        self._last: Counter[bytes] = Counter()  # by `Space.prefix`
+        self._draws = 0
         self._last_temporary_oid = FIRST_TEMPORARY_OID - 1
         self._last_temporary_storage_id = keys.FIRST_TEMPORARY_STORAGE_ID - 1
 
-    def oid(self, transaction: Transaction, catalog: Catalog) -> int:
-        """Return an OID that has never been used and that no other call on this node returns."""
-        if not self._last_oid:  # Account for objects whose OIDs have no identifier key.
-            self._last_oid = max(_used_oids(catalog), default=0)
-        self._last_oid = max(self._last_oid, _newest(transaction, _IDENTIFIER_PREFIX))
-        self._last_oid = self._after(self._last_oid, FIRST_USER_OID, type_oids.USER_BIT)
-        return self._last_oid
+    def oid(self, transaction: Transaction, catalog: Catalog, share: int = 0) -> int:
+        """Return an OID that no committed object has had. Raise 54000 if none is left for `share`."""
+        if not self._last[OIDS.prefix]:  # Account for objects whose OIDs have no identifier key.
+            self._last[OIDS.prefix] = max(_used_oids(catalog), default=0)
+        while (oid := self.allocate(transaction, OIDS, share)) in catalog.objects:
+            pass
+        return oid
 
-    def storage_id(self, transaction: Transaction) -> int:
-        """Return a storage id (the number that prefixes a table's keys) that has never been used by any table."""
-        last = max(self._last_storage_id, _newest(transaction, _STORAGE_PREFIX))
-        self._last_storage_id = self._after(last, FIRST_USER_STORAGE_ID, keys.FIRST_TEMPORARY_STORAGE_ID)
-        return self._last_storage_id
-
-    def type_number(self, transaction: Transaction) -> int:
-        """Return an unused type number, from which a user-defined type's OID is built. Raise 54000 if none is left.
-
-        Numbers are never reused. Unlike OIDs, they are not partitioned among the nodes: there are only four million,
-        and CREATE TYPE is rare.
-        """
-        self._last_type = max(self._last_type, _newest(transaction, _TYPE_PREFIX)) + 1
-        if self._last_type > type_oids.NUMBER_MAX:
-            raise SqlError("54000", f"cannot create more than {type_oids.NUMBER_MAX} types, including dropped ones")
-        return self._last_type
+    def allocate(self, transaction: Transaction, space: Space, share: int) -> int:
+        """Return an identifier that no committed transaction has had. Raise 54000 if none is left for `share`."""
+        share_size = len(space.numbers) // 4 // SHARES
+        common = space.numbers[: -share_size * SHARES]
+        value = max(self._last[space.prefix] + 1, _newest(transaction, space.prefix) + 1, common.start)
+        if (value := value + (self._residue - value) % space.stride) in common:
+            self._last[space.prefix] = value
+            return value
+        self._draws += 1
+        random = Random(f"{self._residue} {self._draws} {transaction.snapshot}")
+        for numbers in (common, space.numbers[len(common) + share * share_size :][:share_size]):
+            for value in random.sample(numbers, min(PROBES_MAX, len(numbers))):
+                key = space.prefix + _U32.pack(value)
+                if transaction.written(key) is None and transaction.store.get(key, NEWEST) is None:
+                    return value
+        hint = "Log in as another role. Each has a reserve, and so do superusers."
+        raise SqlError("54000", "the identifiers that this role can give to new objects are used up", hint=hint)
 
     def temporary_oid(self, catalog: Catalog) -> int:
         """Return a temporary OID that is not in use in this session's catalog.
@@ -261,13 +289,6 @@ class IdentifierAllocator:
             raise SqlError("54000", "this node has run out of identifiers for temporary tables and must be restarted")
         self._last_temporary_storage_id += 1
         return self._last_temporary_storage_id
-
-    def _after(self, last: int, first: int, end: int) -> int:
-        """Return this node's next identifier after `last`, from `first` on. Raise 54000 if it could reach `end`."""
-        if (value := max(last + 1, first)) + STRIDE > end:
-            hint = "Restart the node to recover those of rolled-back DDL, or restore a dump into a new cluster."
-            raise SqlError("54000", "the identifiers for new objects are used up", hint=hint)
-        return value + (self._residue - value) % STRIDE
 
 
 def _newest(transaction: Transaction, prefix: bytes) -> int:
@@ -359,6 +380,7 @@ class CatalogDraft:
     Attributes:
         catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
             passed to the constructor.
+        share: The reserve of identifiers that the running statement may use (`share_of`).
         is_indexing: DDL is computing index entries for existing rows, and would miss the writes of a routine.
         touched: The OIDs of the objects that the running DDL statements have changed, in order.
         new_oids: The OIDs that the transaction has allocated and not rolled back, except temporary ones.
@@ -366,7 +388,7 @@ class CatalogDraft:
 
     __slots__ = (
         "_allocator", "_base", "_bytes", "_node_formats", "_over", "_record_bytes", "_transaction", "catalog",
-        "is_indexing", "new_oids", "touched",
+        "is_indexing", "new_oids", "share", "touched",
     )  # fmt: skip
 
     def __init__(
@@ -384,6 +406,7 @@ class CatalogDraft:
         self._over = (catalog, catalog, catalog)
         self._bytes = 0
         self.is_indexing = False
+        self.share = 0
         self._record_bytes: dict[int, int] = {}
         self.touched: list[int] = []
         self.new_oids: list[int] = []
@@ -463,7 +486,9 @@ class CatalogDraft:
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""
-        return CatalogDraft(catalog, self._transaction, self._allocator, self._node_formats)
+        draft = CatalogDraft(catalog, self._transaction, self._allocator, self._node_formats)
+        draft.share = self.share
+        return draft
 
     # ── identifiers ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -475,14 +500,14 @@ class CatalogDraft:
         """
         if is_temporary(within):
             return self._allocator.temporary_oid(self.catalog)
-        oid = self._allocator.oid(self._transaction, self.catalog)
+        oid = self._allocator.oid(self._transaction, self.catalog, self.share)
         self._transaction.put(identifier_key(oid), b"\x01", UNIQUE_PUT)
         self.new_oids.append(oid)
         return oid
 
     def new_type_oid(self, kept_as: int) -> int:
         """Allocate an OID for a new type whose values are stored like those of the type `kept_as`."""
-        number = self._allocator.type_number(self._transaction)
+        number = self._allocator.allocate(self._transaction, TYPE_NUMBERS, self.share)
         oid = type_oids.type_oid(kept_as, number)
         self._transaction.put(_TYPE_PREFIX + _U32.pack(number), _U32.pack(oid), UNIQUE_PUT)
         self.new_oids.append(oid)
@@ -492,7 +517,7 @@ class CatalogDraft:
         """Allocate a storage id (the key prefix of rows) for a new table, or for an existing one being rewritten."""
         if is_temporary(table_oid):
             return self._allocator.temporary_storage_id()
-        storage_id = self._allocator.storage_id(self._transaction)
+        storage_id = self._allocator.allocate(self._transaction, STORAGE_IDS, self.share)
         self._transaction.put(storage_key(storage_id), _U32.pack(table_oid), UNIQUE_PUT)
         return storage_id
 
@@ -528,7 +553,7 @@ class CatalogDraft:
             assert not isinstance(item, _IN_DATABASES) or item.database == before.database_oid
             if isinstance(item, Index) and item.index_id > INDEX_ID_MAX:
                 message = f"indexes cannot be created or rebuilt more than {INDEX_ID_MAX} times on one table"
-                raise SqlError("54000", message, hint="Copy the rows to a new table.")
+                raise SqlError("54000", message, hint="Run REINDEX TABLE, which resets the count.")
             changed[oid] = item
             if is_temporary(oid):
                 transaction.catalog_changes.add(oid)

@@ -89,6 +89,10 @@ class DdlEnvironment(Protocol):
         """Return the list to which the statement appends background jobs that start after commit."""
 
     @property
+    def later(self) -> list[ast.Reindex] | None:
+        """Return the list of steps that follow in transactions of their own, or None if the statement has only one."""
+
+    @property
     def context(self) -> Context:
         """Return the context for evaluating expressions. Its catalog includes this transaction's uncommitted DDL."""
 

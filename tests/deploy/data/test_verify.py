@@ -29,6 +29,7 @@ from storage.encoding.rows import row_encoder, table_decoder
 from storage.view import StorageView
 from tests.deploy.kept import DIRECTORY, SMALL
 from tests.server import Server
+from tests.soak import sample
 
 ROOT = Path(__file__).parents[3]
 pytestmark = pytest.mark.xdist_group("verify")
@@ -214,7 +215,10 @@ FAULTS: dict[str, tuple[Fault, set[tuple[str, str]]]] = {
     "late key": (changed("late", id=2), {("late_pkey", "duplicate key"), ("late_pkey", STALE)}),
     "routine, row": (without(""), {("by_routine", "entry list without a row")}),
     "routine, entry": (without("by_routine"), {("by_routine", "listed entry missing")}),
-    "routine, list": (without("by_routine", True), {("by_routine", "index entry not listed for its row")}),
+    "routine, list": (
+        without("by_routine", True),
+        {("by_routine", "index entry not listed for its row"), ("by_routine", MISSING)},
+    ),
     "row count": (changed("parent", WriteKind.INSERT), {("", "the stored row count is 3, but there are 2 rows")}),
 }
 
@@ -231,3 +235,44 @@ def test_each_kind_of_violation_is_found(name: str, healthy: Path, tmp_path: Pat
     finally:
         view.close()
     assert {(violation.name, violation.problem) for violation in found.violations} == expected
+
+
+ERASED = {
+    "t_a_idx", "hashed", "partial", "builtin", "routine", "partial_routine", "inverted", "spatial", "with_null",
+    "later", "excluded",
+}  # fmt: skip
+REPAIRS: dict[str, set[str]] = {
+    "VACUUM t": ERASED,
+    "REINDEX INDEX p_a_idx": ERASED - {"t_a_idx"},
+    "REINDEX INDEX CONCURRENTLY p_a_idx": ERASED - {"t_a_idx"},
+    **{f"REINDEX {each}": set() for each in ("TABLE t", "TABLE p", "SCHEMA public", "DATABASE")},
+    **{f"REINDEX (CONCURRENTLY) {each}": {"excluded"} for each in ("TABLE t", "TABLE p", "SCHEMA public", "DATABASE")},
+    **{each: set() for each in ("VACUUM FULL", "VACUUM FULL ANALYZE p", "CLUSTER", "CLUSTER t USING t_pkey")},
+}
+"""The indexes of kept/erased_entries.sql that each statement does not rebuild in PostgreSQL either."""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "statement", [pytest.param(each, marks=[] if each == "VACUUM t" else sample(each, 3)) for each in REPAIRS]
+)
+def test_erased_entries_are_found_and_repaired(tmp_path: Path, statement: str) -> None:
+    with tarfile.open(DIRECTORY / "erased_entries.tar.xz") as tar:
+        tar.extractall(tmp_path)
+    indexes = "SELECT pg_get_indexdef(indexrelid), indisvalid, indisprimary FROM pg_index ORDER BY 1"
+    with Server(tmp_path, **SMALL) as server:
+        with server.connect() as connection:
+            before = connection.execute(indexes).fetchall()
+            connection.execute(statement)
+            assert connection.execute(indexes).fetchall() == before
+        assert server.stop() == 0
+        view = StorageView(server.data / "view")
+        try:
+            while view.collect(view.snapshot + 1):  # It must delete only the former entries.
+                pass
+            found = check_integrity(view, tmp_path / "scratch")
+        finally:
+            view.close()
+    assert {violation.name for violation in found.violations} == REPAIRS[statement]
+    assert found.tables_to_reindex == [("postgres", "public.t")] * bool(REPAIRS[statement])
+    assert found.skipped == ["postgres: public.t: routine_predicate (rows without entries)"]

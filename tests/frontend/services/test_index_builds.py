@@ -346,3 +346,21 @@ def test_a_monitoring_role_does_not_see_the_error_of_a_job(node: Server) -> None
         assert value(connection, details) is None
         with pytest.raises(errors.InsufficientPrivilege):
             connection.execute("select sys.wait_for_job(%s)", (job,))
+
+
+def test_reindex_concurrently_keeps_constraints_while_rows_change(node: Server) -> None:
+    with ThreadPoolExecutor() as pool, node.connect() as one, node.connect() as other:
+        one.execute(f"create table again as select g as id, g as a from generate_series(1, {ROWS}) g")
+        one.execute("alter table again add primary key (id); create index on again (a)")
+        one.execute("create table again_child (id int references again)")
+        running, number = pool.submit(one.execute, "reindex table concurrently again"), 0
+        while not running.done():
+            number += 1
+            other.execute("update again set a = -a where id = %s", (number,))
+            other.execute("insert into again values (%s)", (-number,))
+            other.execute("insert into again_child values (%s)", (ROWS,))
+            with pytest.raises(errors.UniqueViolation, match='"again_pkey"'):
+                other.execute("insert into again values (%s)", (ROWS,))
+        running.result()
+        assert value(one, "select count(*) from sys.jobs where object_name like '%again%ccnew'") == 2
+        assert value(one, "select count(*) from pg_indexes where tablename = 'again'") == 2

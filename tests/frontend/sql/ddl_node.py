@@ -165,6 +165,10 @@ class TestSession:
         return self.node.view.history.catalogs_at(self.transaction.snapshot)
 
     @property
+    def later(self) -> None:
+        return None
+
+    @property
     def has_several(self) -> bool:
         return self.in_block
 

@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 
 from frontend.errors import SqlError
+from frontend.sql.ddl import draft
 from frontend.sql.ddl.draft import STRIDE, IdentifierAllocator
 from frontend.types.collations import initial_locale
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Index, Table
-from storage.encoding.keys import FIRST_TEMPORARY_STORAGE_ID
 from tests.frontend.sql.ddl_node import Node, TestSession
+from tests.indexes import index_differences
 
 
 @pytest.fixture
@@ -247,13 +248,6 @@ def test_storage_ids_are_never_used_twice(node: Node) -> None:
     assert session.execute("select count(*) from u") == [["0"]]
 
 
-@pytest.mark.parametrize(("counter", "end"), [("_last_oid", 1 << 30), ("_last_storage_id", FIRST_TEMPORARY_STORAGE_ID)])
-def test_identifiers_stay_in_their_range(node: Node, counter: str, end: int) -> None:
-    setattr(node.identifiers, counter, end - 2)
-    with pytest.raises(SqlError, match="used up"):
-        TestSession(node).execute("create table late (a int)")
-
-
 def test_nodes_allocate_different_identifiers(node: Node) -> None:
     first, second = IdentifierAllocator(1), IdentifierAllocator(2)
     catalog, transaction = node.view.catalogs.first, TestSession(node).transaction
@@ -298,6 +292,44 @@ def test_allocators_with_the_same_residue_never_commit_duplicate_oids(node: Node
     given = identifiers(node)
     assert len(set(given)) == len(given) >= 40
     assert 0 < conflicts <= 12
+
+
+@pytest.mark.parametrize(
+    ("space", "statement"),
+    [("OIDS", "create sequence s{}"), ("STORAGE_IDS", "truncate t"), ("TYPE_NUMBERS", "create domain d{} as int")],
+)
+def test_one_role_cannot_use_up_identifiers(
+    node: Node, monkeypatch: pytest.MonkeyPatch, space: str, statement: str
+) -> None:
+    """Of 128 identifiers, 96 are common, and each reserve has one."""
+    session = TestSession(node)
+    session.execute("create table t (a int)")
+    monkeypatch.setattr(draft, space, getattr(draft, space)._replace(numbers=range(100_000, 100_128)))
+    with monkeypatch.context() as hostile:
+        hostile.setattr("frontend.session.commands.ddl.share_of", lambda role, is_superuser: 7)
+        for _ in range(130):
+            session.begin()
+            session.execute(statement.format(0))
+            session.rollback()
+        for number in range(97):
+            session.execute(statement.format(number))
+        with pytest.raises(SqlError, match="used up"):
+            session.execute(statement.format("x"))
+    session.execute(statement.format("x"))
+
+
+def test_reindex_resets_index_ids(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("draft", "maintenance.reindex_cluster"):
+        monkeypatch.setattr(f"frontend.sql.ddl.{module}.INDEX_ID_MAX", 12)
+    session = TestSession(node)
+    for sql in ("create table t (a int unique)", "create index on t (abs(a))", "insert into t values (1), (-1)"):
+        session.execute(sql)
+    for _ in range(12):
+        session.execute("reindex table t")
+        while node.view.collect(node.view.snapshot + 1, 1000):
+            pass
+        assert not index_differences(node.view)
+    assert len(session.execute("select a from t")) == 2
 
 
 def test_oid_of_a_dropped_object_is_not_reused(node: Node) -> None:

@@ -20,7 +20,7 @@ NOT_OF_THE_DATABASE = {"acl", "database", "difference", "operator_class", "owner
 NUMBERS = {
     "condition_columns", "high", "low", "modulus", "numbers", "remainder", "target",
     "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum",
-    "minimum", "next_index_id", "number", "on_delete_columns", "owned_by_column", "row_key", "start",
+    "compared_as", "minimum", "next_index_id", "number", "on_delete_columns", "owned_by_column", "row_key", "start",
     "statistics_target", "storage", "typmod", "version",
 }  # fmt: skip
 

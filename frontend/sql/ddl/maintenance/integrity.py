@@ -83,7 +83,8 @@ class Integrity:
         violations: at most `NAMED_MAX` for each index or constraint and problem.
         counts: all violations, by (database, table, name, problem).
         skipped: constraints that are not immutable, so that a valid row may fail them now; constraints that call
-            user-defined functions, and such indexes without entry lists, whose entries must only point to rows.
+            user-defined functions, and such indexes without entry lists, whose entries must only point to rows;
+            indexes in which such a function decides whether a row has entries.
     """
 
     table_count: int = 0
@@ -91,6 +92,11 @@ class Integrity:
     violations: list[Violation] = field(default_factory=list)
     counts: Counter[tuple[str, str, str, str]] = field(default_factory=Counter)
     skipped: list[str] = field(default_factory=list)
+
+    @property
+    def tables_to_reindex(self) -> list[tuple[str, str]]:
+        """Return (database, table) for each table with missing or surplus index entries."""
+        return sorted({(database, table) for database, table, _, problem in self.counts if "entry" in problem})
 
 
 def check_integrity(view: Tables, scratch: Path) -> Integrity:
@@ -215,6 +221,11 @@ class _TableCheck:
     def _row_checks(self) -> Iterator[tuple[str, RowCheck]]:
         for index in self._indexes:
             yield index.name, self._row_key_check(index) if index.holds_rows else self._index_check(index)
+        for index in [each for each in self._with_routines if each.has_entry_lists and each.valid]:
+            if index.is_ordered and not may_call_routine(self._catalog, index.predicate):
+                yield index.name, self._listed_check(index)
+            else:
+                self._skip(f"{index.name} (rows without entries)")
         for constraint in self._table.constraints:
             if constraint.validated and constraint.kind == "f":
                 if self._depends_on_time_zone(constraint):
@@ -236,6 +247,17 @@ class _TableCheck:
             self._skip("partition bound")
         elif above:
             yield "", self._bound_check()
+
+    def _listed_check(self, index: Index) -> RowCheck:
+        """Return a check that a row has an entry list in a B-tree, whatever the function computes for it."""
+        lists = EntryLists(self._table.storage, index)
+        is_indexed = expressions.row_function(self._environment, [index.predicate or "true"], self._table)
+
+        def check(key: bytes, row: Row) -> None:
+            if is_indexed(row)[0] and self._get(lists.start + key[keys.PREFIX_LENGTH :]) is None:
+                self._report(index.name, "index entry missing", self._row_text(row))
+
+        return check
 
     def _exclusion_check(self, constraint: Constraint) -> RowCheck:
         exclusion = table_writer(self._environment, self._table).exclusions[constraint.index]

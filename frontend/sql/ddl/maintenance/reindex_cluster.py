@@ -1,8 +1,10 @@
 """REINDEX and CLUSTER.
 
-REINDEX INDEX and REINDEX TABLE rebuild indexes from the table's rows, which repairs the index damage that `boreal
-verify` finds. With CONCURRENTLY, only an invalid index is built (index_jobs.py). Every form also rewrites the tables
-whose keys were computed by another version of ICU. Indexes do not bloat, so the other forms do only that.
+Every form rebuilds indexes from the table's rows, which repairs the index damage that `boreal verify` finds. A table is
+rewritten instead if its keys were computed by another version of ICU, or if its index ids are nearly used up.
+
+With CONCURRENTLY, a job builds a copy of the index (index_jobs.py), while the index goes on serving queries and
+constraints. A last transaction gives the copy's entries to the index, and drops the copy.
 
 Rows can be ordered only by their primary key. CLUSTER on a primary key that was added to a non-empty table moves the
 rows under that key. The index that CLUSTER records for a table is stored and shown in pg_index.
@@ -10,24 +12,28 @@ rows under that key. The index that CLUSTER records for a table is stored and sh
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import TypeVar
 
 import msgspec
 
 from frontend.access.privileges import not_owner
+from frontend.builtin.lookup import index_calls_routine
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.context import Context
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, executes
-from frontend.sql.ddl.table_parts import table_rewrite
-from frontend.sql.ddl.table_parts.indexes import rebuild_index
+from frontend.sql.ddl.table_parts import index_jobs, table_rewrite
+from frontend.sql.ddl.table_parts.indexes import attach, rebuild_index
 from frontend.sql.ddl.tables import partitions
 from frontend.sql.ddl.tables.storage_options import own_index, require_valid
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
+from frontend.transaction.transaction import make_readable
 from frontend.types.collations import with_version
-from storage.catalog.objects import Column, Index, KeyPart, Table
+from storage.catalog.objects import INDEX_ID_MAX, Column, Index, KeyPart, Table, is_temporary
 from storage.catalog.partitions import subtree
 
 WithLocale = TypeVar("WithLocale", Column, KeyPart)
@@ -36,6 +42,9 @@ WithLocale = TypeVar("WithLocale", Column, KeyPart)
 @executes(ast.Reindex)
 def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
     """Execute REINDEX."""
+    if node.index:
+        yield from _run_step(environment, node)
+        return "REINDEX"
     for option in node.options:
         if option.name in ("verbose", "concurrently"):
             boolean_option(option.name, option.value)
@@ -55,13 +64,13 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
         schema = names.find_schema(environment, node.name or "")
         if not principal.owns(schema):
             raise not_owner("schema", schema.name)
-        yield from _renew_keys(environment, node, [item for item in tables if item.schema == schema.oid])
+        yield from _reindex_tables(environment, node, [item for item in tables if item.schema == schema.oid])
     else:
         if node.name is not None and node.name != environment.context.database_name:
             raise SqlError("0A000", "can only reindex the currently open database")
         if not principal.owns(database):
             raise not_owner("database", environment.context.database_name)
-        yield from _renew_keys(environment, node, tables if node.kind == "database" else [])
+        yield from _reindex_tables(environment, node, tables if node.kind == "database" else [])
     return "REINDEX"
 
 
@@ -104,23 +113,124 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
         concurrently = " that can be reindexed concurrently" if node.concurrently else " to reindex"
         environment.context.notice("00000", f'table "{found.name}" has no indexes{concurrently}')
     table = environment.draft.catalog.table(found.table) if isinstance(found, Index) else found
-    yield from _renew_keys(environment, node, subtree(environment.draft.catalog, table))
-    indexes = [found] if isinstance(found, Index) else environment.draft.catalog.indexes_of(found)
     catalog = environment.draft.catalog
-    for partition in subtree(catalog, table)[1:]:
-        known = {index.oid for index in indexes}
-        indexes += [each for each in catalog.indexes_of(partition) if each.parent in known or isinstance(found, Table)]
-    for index in [index for index in indexes if catalog.table(index.table).partition_key is None]:
-        if index.operators and node.concurrently and isinstance(found, Index):
+    tables, chosen = subtree(catalog, table), None
+    if isinstance(found, Index):
+        if found.operators and node.concurrently:
             raise SqlError("0A000", "concurrent index creation for exclusion constraints is not supported")
-        if index.valid and (node.concurrently or index.holds_rows):
+        chosen = {found.oid}
+        for partition in tables[1:]:
+            chosen.update([each.oid for each in catalog.indexes_of(partition) if each.parent in chosen])
+    yield from _reindex_tables(environment, node, tables, chosen)
+
+
+def _reindex_tables(
+    environment: DdlEnvironment, node: ast.Reindex, tables: Sequence[Table], chosen: set[int] | None = None
+) -> Work:
+    """Rebuild the indexes of the tables, or only those whose OIDs are `chosen`."""
+
+    def is_wanted(index: Index) -> bool:
+        if chosen is not None:
+            return index.oid in chosen
+        if not node.concurrently or (index.valid and not index.operators):
+            return True
+        name = f"{names.schema_of(environment, index).name}.{index.name}"
+        kind = "exclusion constraint" if index.valid else "invalid"
+        message = f'cannot reindex {kind} index "{name}" concurrently, skipping'
+        environment.context.notice("0A000", message, severity="WARNING")
+        return False
+
+    yield from _renew_keys(environment, node, tables)
+    for table in tables:
+        if environment.draft.catalog.table(table.oid).storage == table.storage:
+            yield from rebuild_indexes(environment, table.oid, is_wanted, concurrently=node.concurrently)
+
+
+def rebuild_indexes(
+    environment: DdlEnvironment,
+    oid: int,
+    is_wanted: Callable[[Index], bool] = attrgetter("valid"),
+    *,
+    concurrently: bool = False,
+) -> Work:
+    """Rebuild indexes of the table with this OID, now or in `environment.later`. Raise 23505 for duplicates."""
+    for _ in make_readable(environment.transaction):  # Each build reads the table again.
+        yield []
+    table = environment.draft.catalog.table(oid)
+    if table.next_index_id + 2 * len(table.indexes) > INDEX_ID_MAX:
+        yield from _reset_index_ids(environment, table)
+    for index in environment.draft.catalog.indexes_of(table) if table.partition_key is None else ():
+        if index.holds_rows or not is_wanted(index):
             continue
-        if node.concurrently and isinstance(found, Table):
-            name = f"{names.schema_of(environment, index).name}.{index.name}"
-            message = f'cannot reindex invalid index "{name}" concurrently, skipping'
-            environment.context.notice("0A000", message, severity="WARNING")
+        if environment.later is None or is_temporary(oid):
+            yield from rebuild_index(environment, index.oid, concurrently=False)
         else:
-            yield from rebuild_index(environment, index.oid, concurrently=node.concurrently)
+            environment.later.append(ast.Reindex("index", concurrently=concurrently, index=index.oid))
+
+
+def _reset_index_ids(environment: DdlEnvironment, table: Table) -> Work:
+    """Rewrite a table, because its index ids can start over under a new storage id."""
+    names.require_no_pending(environment, table, "REINDEX")
+    after = table_rewrite.in_new_storage(environment, table, only_moves=True)
+    indexes = [each for each in environment.draft.catalog.indexes_of(table) if not each.holds_rows]
+    after = msgspec.structs.replace(after, next_index_id=2 * len(indexes) + 1)
+    renumbered = [msgspec.structs.replace(each, index_id=2 * place + 1) for place, each in enumerate(indexes)]
+    environment.draft.put(after, *renumbered)
+    yield from table_rewrite.rewrite_rows(environment, table, after)
+
+
+def index_of_step(context: Context, node: ast.Reindex) -> Index | None:
+    """Return the index of a later step, or None if it is gone. Raise 42501 if the role may no longer rebuild it."""
+    catalog = context.catalog
+    if not isinstance(index := catalog.objects.get(node.index), Index):
+        return None
+    if not (context.principal.owns(catalog.database) or context.principal.owns(catalog.objects[index.schema])):
+        context.principal.require_owner(index)
+    return index
+
+
+def _run_step(environment: DdlEnvironment, node: ast.Reindex) -> Work:
+    catalog, index = environment.draft.catalog, index_of_step(environment.context, node)
+    if node.copy:
+        _take_entries(environment, index, node.copy)
+    elif index is None or index.holds_rows:
+        return
+    elif node.concurrently and index.valid and index.immediate and not index_calls_routine(catalog, index):
+        _build_copy(environment, index)
+    else:  # A job can neither run routines nor build the index of a deferrable constraint.
+        yield from rebuild_index(environment, index.oid, concurrently=node.concurrently and not index.valid)
+
+
+def _build_copy(environment: DdlEnvironment, index: Index) -> None:
+    table = environment.draft.catalog.table(index.table)
+    copy = msgspec.structs.replace(
+        index,
+        oid=environment.draft.new_oid(),
+        name=names.choose_name(index.name, None, "ccnew", names.relation_is_taken(environment, index.schema)),
+        index_id=table.next_index_id,
+        valid=False,
+        primary_added_later=False,
+        constraint=0,
+        parent=0,
+    )
+    index_jobs.submit(environment, attach(environment, table, copy), copy, "REINDEX CONCURRENTLY")
+    assert environment.later is not None
+    environment.later.append(ast.Reindex("index", concurrently=True, index=index.oid, copy=copy.oid))
+
+
+def _take_entries(environment: DdlEnvironment, index: Index | None, copy_oid: int) -> None:
+    """Drop the copy of an index, and give its entries to the index. Raise 55000 if DDL has made that impossible."""
+    draft = environment.draft
+    if not isinstance(copy := draft.catalog.objects.get(copy_oid), Index):
+        raise SqlError("55000", "the new index was dropped during REINDEX CONCURRENTLY")
+    layout = attrgetter("key", "structure", "valid", "immediate", "holds_rows")
+    if index is None or layout(index) != layout(copy) or copy.constraint or copy.parent:
+        hint = f'Drop the index "{copy.name}".'
+        raise SqlError("55000", "the index was changed during REINDEX CONCURRENTLY", hint=hint)
+    table = draft.catalog.table(index.table)
+    table = msgspec.structs.replace(table, indexes=tuple([oid for oid in table.indexes if oid != copy_oid]))
+    index = msgspec.structs.replace(index, index_id=copy.index_id, has_entry_lists=copy.has_entry_lists)
+    draft.apply({table.oid: table, index.oid: index, copy_oid: None})
 
 
 @executes(ast.Cluster)
@@ -129,7 +239,11 @@ def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:
     _check_verbose(node.options)
     if node.relation is None:
         for item in [*environment.draft.catalog.objects.values()]:
-            if isinstance(item, Table) and environment.context.principal.owns(item):
+            if (
+                isinstance(item, Table)
+                and item.clustered_on in item.indexes
+                and environment.context.principal.owns(item)
+            ):
                 yield from _put_in_order(environment, item)
         return "CLUSTER"
     table = names.require_relation(environment, node.relation)
@@ -157,11 +271,12 @@ def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:
 
 
 def _put_in_order(environment: DdlEnvironment, table: Table) -> Work:
-    """Rewrite the table under its primary key, if it is clustered on that key and the key is a separate index."""
-    if table.row_key or table.primary_key is None or table.primary_key.index != table.clustered_on:
-        return
+    """Rebuild a table's indexes. Rewrite it if it is clustered on a primary key that is a separate index."""
     names.require_no_pending(environment, table, "CLUSTER")
-    yield from table_rewrite.cluster_on_primary_key(environment, table)
+    if table.row_key or table.primary_key is None or table.primary_key.index != table.clustered_on:
+        yield from rebuild_indexes(environment, table.oid)
+    else:
+        yield from table_rewrite.cluster_on_primary_key(environment, table)
 
 
 def _check_verbose(options: Sequence[Option]) -> None:

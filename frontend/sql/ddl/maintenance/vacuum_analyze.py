@@ -2,7 +2,8 @@
 
 ANALYZE samples a table's rows and stores the result as a row of the planner's statistics relation
 (`frontend.sql.planner.statistics`). VACUUM does nothing, because the storage view's garbage queue removes old row
-versions. VACUUM FULL rewrites only the tables that have dropped columns, whose values would otherwise stay in the rows.
+versions. VACUUM FULL rebuilds indexes. It rewrites only the tables that have dropped columns, whose values
+would otherwise stay in the rows.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from frontend.settings.settings import kilobytes
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, executes
+from frontend.sql.ddl.maintenance.reindex_cluster import rebuild_indexes
 from frontend.sql.ddl.maintenance.sampler import REMOTE_SAMPLE_ROWS, Sampler
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.parser import ast
@@ -39,6 +41,8 @@ def vacuum(environment: DdlEnvironment, node: ast.Vacuum) -> Steps:
     for table in (own | children).values():
         if flags.get("full") and table.oid in own and any(column.dropped for column in table.columns):
             yield from _clear_dropped_columns(environment, environment.draft.catalog.table(table.oid))
+        elif flags.get("full") and table.oid in own:
+            yield from rebuild_indexes(environment, table.oid)
         if node.analyze_only or flags["analyze"]:
             yield from _analyze(environment, environment.draft.catalog.table(table.oid))
     return tag

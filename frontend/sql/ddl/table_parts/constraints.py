@@ -511,10 +511,14 @@ def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str
             return index, referenced
         refused = index
     if refused is not None:
-        raise unsupported(f'a foreign key to the index "{refused.name}" with an operator class of another type')
+        raise _not_referable(refused)
     if deferrable:
         raise SqlError("55000", f'cannot use a deferrable unique constraint for referenced table "{table.name}"')
     raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{table.name}"')
+
+
+def _not_referable(index: Index) -> SqlError:
+    return unsupported(f'a foreign key to the index "{index.name}" with an operator class of another type')
 
 
 def _check_types(environment: DdlEnvironment, name: str, columns: list[Column], referenced: list[Column]) -> None:
@@ -557,5 +561,7 @@ def check_reference_types(environment: DdlEnvironment, table: Table, column: Col
                     [child.columns[number - 1] for number in constraint.columns],
                     [parent.columns[number - 1] for number in constraint.foreign_columns],
                 )
+                if isinstance(index := catalog.objects.get(constraint.index), Index) and index.has_own_equality:
+                    raise _not_referable(index)
                 found.append((oid, constraint))
     return found

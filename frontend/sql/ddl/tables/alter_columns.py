@@ -338,6 +338,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
             rebound = rebound_index(environment, index, source, after, retyped)
             if rebound != index:
                 draft.put(rebound)
+                is_rewritten |= [part.compared_as for part in rebound.key] != [part.compared_as for part in index.key]
         for item in draft.catalog.attachments_of(source.oid):
             assert isinstance(item, CatalogObject)
             nodes = [expressions.with_typed_literals(environment, text, source, after) for text in item.expressions]

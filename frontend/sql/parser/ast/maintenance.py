@@ -30,7 +30,8 @@ class Reindex(Statement):
     """REINDEX.
 
     `relation` identifies an index or table. `name` identifies a schema or database, and is None for the current
-    database.
+    database. The parser leaves `index` and `copy` 0. They are OIDs, in the later transactions of a statement that
+    rebuilds indexes one at a time: the index to rebuild, and the finished copy whose entries it takes over.
     """
 
     kind: ReindexKind
@@ -38,6 +39,8 @@ class Reindex(Statement):
     name: str | None = None
     concurrently: bool = False
     options: list[Option] = []
+    index: int = 0
+    copy: int = 0
 
 
 class Cluster(Statement):

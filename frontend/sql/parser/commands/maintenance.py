@@ -45,7 +45,8 @@ def parse_reindex(parser: Parser) -> ast.Reindex:
     options = parse_utility_options(parser) if parser.type == "(" else []
     kind: ast.ReindexKind = parser.one_of("index", "table", "schema", "database", "system")
     result = ast.Reindex(kind, options=options, position=position)
-    result.concurrently = parser.accept("concurrently")
+    chosen = {option.name: "on" if option.value is None else str(option.value).lower() for option in options}
+    result.concurrently = parser.accept("concurrently") or chosen.get("concurrently") in ("true", "on", "1")
     if result.kind in ("index", "table"):
         result.relation = parser.relation()
     elif result.kind == "schema" or parser.type in COLUMN_NAMES:

@@ -1,0 +1,26 @@
+-- Every statement that rebuilds an index in PostgreSQL computes its entries again.
+create function f(int) returns int language plpgsql immutable as 'begin return $1; end';
+create table u (id int primary key, a int);
+create index on u (f(a));
+create index on u (a);
+insert into u select g, g from generate_series(1, 600) g;
+analyze u;
+create or replace function f(int) returns int language plpgsql immutable as 'begin return $1 + 1; end';
+reindex table concurrently u;
+select id from u where f(a) = 9;
+create or replace function f(int) returns int language plpgsql immutable as 'begin return $1 + 2; end';
+reindex schema rebuilds;
+select id from u where f(a) = 9;
+create or replace function f(int) returns int language plpgsql immutable as 'begin return $1 + 3; end';
+vacuum full u;
+select id from u where f(a) = 9;
+create or replace function f(int) returns int language plpgsql immutable as 'begin return $1 + 4; end';
+cluster u using u_a_idx;
+select id from u where f(a) = 9;
+alter table u add exclude (a with =);
+reindex schema concurrently rebuilds;
+create temp table own (a int unique);
+reindex table concurrently own;
+begin;
+vacuum full u;
+rollback;
