@@ -20,8 +20,9 @@ _INTEGERS = ([oids.INT2], [oids.INT4], [oids.INT8])
 def tid_maker(table: Table) -> Callable[[bytes, bytes], Tid]:
     """Return a function from the key and the stored bytes of a row to its ctid."""
     columns, key_columns = table.columns, table.key_columns
-    # The tables of an inheritance tree can have equal keys, which only the long checksum tells apart reliably.
-    may_be_short = [columns[number - 1].type for number in key_columns] in _INTEGERS and not table.inherits
+    # Other tables of a tree can have equal keys, which only the long checksum tells apart reliably.
+    has_local_key = table.inherits or (table.parent and table.primary_key and not table.primary_key.parent)
+    may_be_short = [columns[number - 1].type for number in key_columns] in _INTEGERS and not has_local_key
     # The checksum must not let a role guess the values of dropped columns or attributes.
     may_have_dropped = any(column.dropped or column.fields for column in columns)
     decode, encode = table_decoder(columns), row_encoder(columns)

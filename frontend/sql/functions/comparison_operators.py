@@ -20,6 +20,7 @@ from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.types import oids, tids, tsquery, tsvector
 from frontend.types.arrays import vector_key
+from frontend.types.casts import element_type
 from frontend.types.characters import bpchar_key, char_to_byte
 from frontend.types.datetime import (
     DATE_INFINITY,
@@ -34,7 +35,7 @@ from frontend.types.floats import float_key
 from frontend.types.interval import interval_key
 from frontend.types.json_types import compare_jsonb, jsonb_equal, jsonb_key
 from frontend.types.numeric import numeric_key
-from frontend.types.registry import hash_key, sort_key
+from frontend.types.registry import hash_key, sort_key, type_by_oid
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 from storage.encoding.records import Record
 
@@ -193,6 +194,12 @@ def _register_datetime_comparison(name: str, compare: Callable[[Any, Any], Any],
     scalar(name)(without_zone)
 
 
+def refuse_geometric(oid: int) -> None:
+    """Raise 42883 if the elements or fields to compare have a geometric type, whose = is no equivalence of values."""
+    if oid in oids.GEOMETRIC_TYPES:
+        raise SqlError("42883", f"could not identify an equality operator for type {type_by_oid(oid).name}")
+
+
 def _require_alike(left: Record, right: Record, context: Context) -> None:
     """Raise 42804 if two records differ in a field type or in length before they differ in a value."""
     for place, (one, other) in enumerate(zip(left.types, right.types, strict=False)):
@@ -200,6 +207,7 @@ def _require_alike(left: Record, right: Record, context: Context) -> None:
             types = Types(context.catalog)
             pair = f"{types.name(one)} and {types.name(other)}"
             raise SqlError("42804", f"cannot compare dissimilar column types {pair} at record column {place + 1}")
+        refuse_geometric(one)
         if left[place] != right[place]:
             return
     if len(left) != len(right):
@@ -212,7 +220,11 @@ def of_records(compare: Callable[[Any, Any], Any], key: Callable[[Any], Any] | N
     assert key is not None
 
     def compared(context: Context, left: Any, right: Any) -> Any:
-        if isinstance(left, Record) and isinstance(right, Record) and left.types != right.types:
+        if (
+            isinstance(left, Record)
+            and isinstance(right, Record)
+            and (left.types != right.types or not oids.GEOMETRIC_TYPES.isdisjoint(left.types))
+        ):
             _require_alike(left, right, context)
         return compare(key(left), key(right))
 
@@ -223,6 +235,7 @@ def _polymorphic(
     compare: Callable[[Any, Any], Any], key_of: Callable[[int], Callable[[Any], Any] | None] = sort_key
 ) -> Callable[..., Any]:
     def compared(left: Any, right: Any, *, argument_types: tuple[int, ...]) -> Any:
+        refuse_geometric(element_type(argument_types[0]))
         left_key, right_key = key_of(argument_types[0]), key_of(argument_types[1])
         return compare(left if left_key is None else left_key(left), right if right_key is None else right_key(right))
 

@@ -15,12 +15,12 @@ import msgspec
 from frontend.sql.ddl.administration.templates import OID_FIELDS
 from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 
-NOT_OF_THE_DATABASE = {"acl", "database", "difference", "operator_class", "owner", "role", "roles"}
+NOT_OF_THE_DATABASE = {"acl", "compared_as", "database", "difference", "operator_class", "owner", "role", "roles"}
 """Fields that hold OIDs of roles, built-in objects or databases."""
 NUMBERS = {
     "condition_columns", "high", "low", "modulus", "numbers", "remainder", "target",
     "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum",
-    "compared_as", "minimum", "next_index_id", "number", "on_delete_columns", "owned_by_column", "row_key", "start",
+    "minimum", "next_index_id", "number", "on_delete_columns", "owned_by_column", "row_key", "start",
     "statistics_target", "storage", "typmod", "version",
 }  # fmt: skip
 

@@ -15,6 +15,7 @@ from frontend.builtin.registry import scalar, set_returning, unchanged
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
+from frontend.sql.functions.comparison_operators import refuse_geometric
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX, ELEMENTS_MAX, dimensions, flatten
 from frontend.types.casts import element_type
@@ -32,6 +33,7 @@ def lower_bound(oid: int) -> int:
 
 
 def _key(array_type: int, collator: Collator | None) -> Callable[[Any], Any]:
+    refuse_geometric(element_type(array_type))
     return equality_key(element_type(array_type), collator) or unchanged
 
 
