@@ -5,7 +5,7 @@ These functions keep the transaction's conflict checks consistent with the locks
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
@@ -23,17 +23,26 @@ if TYPE_CHECKING:
 _KEYS_PER_STEP = 500
 
 
-def concurrent_update(detail: str | None = None) -> SqlError:
-    """Return the 40001 error of a statement that has used an outdated row and cannot be retried."""
-    return SqlError("40001", "could not serialize access due to concurrent update", detail=detail)
-
-
 def is_outdated(transaction: Transaction, key: bytes, strength: int) -> bool:
     """Check whether a stored key has been removed since the snapshot or, if `strength` is SHARE, changed at all."""
     store = transaction.store
     if strength == locking.SHARE:
         return store.changed((key,), transaction.snapshot, NEWEST)
     return store.get(key, NEWEST) is None
+
+
+def reject_outdated_violation(transaction: Transaction | None, error: SqlError, catch_up: Callable[[], None]) -> None:
+    """Raise 40001 if `error` is a constraint violation by a row that is outdated, and the snapshot cannot advance.
+
+    PostgreSQL checks constraints against the latest rows at every isolation level. `catch_up` waits for those.
+    """
+    key = error.violating_key
+    if transaction is None or key is None or transaction.is_read_committed or key in transaction.writes:
+        return
+    if transaction.store.get(key, transaction.snapshot) is not None:
+        catch_up()
+        if is_outdated(transaction, key, locking.KEY_SHARE if error.sqlstate == "23505" else locking.SHARE):
+            raise locking.concurrent_update()
 
 
 def check_relied_on(transaction: Transaction) -> Iterator[None]:

@@ -129,6 +129,11 @@ class MustRetry(LockConflict):
         super().__init__(b"", LOOK)
 
 
+def concurrent_update(detail: str | None = None) -> SqlError:
+    """Return the 40001 error of a statement that has used an outdated row and cannot be retried."""
+    return SqlError("40001", "could not serialize access due to concurrent update", detail=detail)
+
+
 class Waiter:
     """One transaction's entry in the wait queue of one key. Only a wait on another node can end `is_deadlocked`."""
 

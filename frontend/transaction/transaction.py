@@ -20,8 +20,15 @@ from frontend.errors import SqlError
 from frontend.transaction import locks as locking
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.limits import disk_errors
-from frontend.transaction.lock_requests import concurrent_update
-from frontend.transaction.locks import STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey, LockTable, Waiter
+from frontend.transaction.locks import (
+    STRENGTH_OF_KIND,
+    STRENGTH_OF_LOCK,
+    LockConflict,
+    LockKey,
+    LockTable,
+    Waiter,
+    concurrent_update,
+)
 from frontend.transaction.meter import UNMETERED, Meter
 from frontend.transaction.read_set import ReadSet
 from frontend.transaction.schema_checks import SchemaChecks

@@ -50,7 +50,8 @@ from journal.raft.messages import History, SideMessage, decode_message, encode_m
 
 logger = logging.getLogger(__name__)
 
-PROTOCOL_VERSION = 4
+PROTOCOL_VERSION = 5
+"""Nodes with different versions refuse each other, because they could reach different verdicts."""
 CHANNEL = "channel"
 """The purpose of a connection from a node that is not a member (`journal.remote.channel`)."""
 PEERS_MAX = 64
@@ -246,7 +247,7 @@ def hello_refusal(hello: Hello, cluster: str, purposes: tuple[str, ...], tls: as
     if not (hello.name + hello.cluster).isprintable():  # The reason is logged.
         return "a peer sent a name with control characters"
     if hello.version != PROTOCOL_VERSION:
-        return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}"
+        return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}: stop all nodes to upgrade"
     if hello.cluster != cluster:
         return f"{hello.name} belongs to cluster {hello.cluster}, this node to {cluster}"
     if hello.purpose not in purposes:

@@ -23,6 +23,9 @@ READ_ONLY = {"journal.feeds.base_transfer.BaseWanted: SYSTEM_FILES = 3"}  # sent
 GATED = {"journal.event.WriteKind: DERIVE = 14"}  # see tests/cluster/test_derived_indexes.py
 """Enum members that are written only if all members read them, and the user's DDL has already ruled out a downgrade."""
 
+NEW_PROTOCOL = {"journal.event.LockStrength: SHARE = 15"}  # see tests/cluster/test_mixed_catch_up.py
+"""Enum members that came with a new `PROTOCOL_VERSION`, so that no node without them is in the cluster."""
+
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_data_of_an_earlier_release(release: str, tmp_path: Path) -> None:
@@ -46,5 +49,5 @@ def test_an_earlier_release_can_read_what_this_one_writes(release: str) -> None:
         grown = now[name][len(before) :]
         assert now[name][: len(before)] == before, f"{name} has changed where {release} reads it"
         if grown and " = " in grown[0]:
-            unknown = {f"{name}: {member}" for member in grown} - READ_ONLY - GATED
+            unknown = {f"{name}: {member}" for member in grown} - READ_ONLY - GATED - NEW_PROTOCOL
             assert not unknown, f"{release} does not know {grown} of {name}"

@@ -54,6 +54,9 @@ REFUSED: dict[str, list[str]] = {
         "SELECT NULL::pg_class",
         "SELECT 'a'::information_schema.sql_identifier",
     ],
+    "`data_type_privileges`, `routine_column_usage` and the `sql_…` tables of `information_schema`": [
+        "TABLE information_schema.sql_features"
+    ],
     "Privileges on single system columns": ["CREATE TABLE x (a int); GRANT SELECT (tableoid) ON x TO PUBLIC"],
     "`LIKE`, `LOCK`, `COMMENT` and `REINDEX` on system relations": [
         "CREATE TABLE x (LIKE pg_am)",

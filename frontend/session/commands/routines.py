@@ -37,7 +37,7 @@ from frontend.session.commands.audit import note_error
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement, in_failed_transaction
-from frontend.session.state.retry import conflict_behind, is_region_conflict, reject_outdated_violation
+from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
 from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.collations import field_collations
@@ -50,7 +50,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
-from frontend.transaction.lock_requests import confirm_locks
+from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
 from storage import optimizations
@@ -659,7 +659,7 @@ class SessionRoutines:
             if is_ours and is_region_conflict(block, error):
                 raise error
             if not self._is_top:
-                reject_outdated_violation(block, error)
+                reject_outdated_violation(block.transaction, error, self.context.catch_up)
                 transaction, start = block.current(), block.savepoints.stack[level - 1]
                 if conflict := conflict_behind(error, transaction, start.lock_count, start.snapshot):
                     raise conflict

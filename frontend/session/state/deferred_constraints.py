@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import Interrupted, SqlError
 from frontend.evaluation.safepoints import SUSPENDABLE
-from frontend.session.state.retry import reject_outdated_violation
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
-from frontend.transaction.lock_requests import confirm_locks
+from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry
 
 if TYPE_CHECKING:
@@ -87,7 +86,7 @@ class DeferredConstraints:
                 violation = error if isinstance(error, SqlError) else error.error
                 if violation.sqlstate.startswith("23"):
                     confirm_locks(transaction)
-                    reject_outdated_violation(block, violation)
+                    reject_outdated_violation(transaction, violation, block.session.context.catch_up)
                 raise
             if may_be_stale:
                 confirm_locks(transaction)

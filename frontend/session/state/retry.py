@@ -16,28 +16,25 @@ from frontend.session.state.table_locks import has_missed_lock_holder
 from frontend.transaction.lock_requests import (
     blocking_lock_for,
     check_relied_on,
-    concurrent_update,
     confirm_locks,
     has_locked_outdated_row,
-    is_outdated,
+    reject_outdated_violation,
     release_unneeded,
 )
 from frontend.transaction.locks import (
-    KEY_SHARE,
     LOCKS_MAX,
-    SHARE,
     UPDATE,
     LockConflict,
     LockKey,
     MustRetry,
     WritesTooMuch,
+    concurrent_update,
 )
 from storage.catalog.objects import is_temporary
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
     from frontend.offload.tasks import TaskRunner
-    from frontend.session.state.block_interfaces import Block
     from frontend.session.state.lock_wait import LockWait
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.transaction.locks import LockTable
@@ -84,7 +81,7 @@ class StatementRetry:
         conflict = error if isinstance(error, LockConflict) else None
         transaction = self._block.transaction
         if isinstance(error, SqlError):
-            reject_outdated_violation(self._block, error)
+            reject_outdated_violation(transaction, error, self._block.session.context.catch_up)
         if isinstance(error, SqlError) and transaction is not None and not transaction.results_sent:
             if transaction.snapshot == self._block.newest_snapshot:  # None of the rows that it has locked is outdated.
                 lock_count = len(transaction.locked_keys)
@@ -253,20 +250,6 @@ class StatementRetry:
             lock_wait.end(is_granted=waiter.is_granted)
             if not waiter.is_granted:
                 row_locks.cancel_wait(waiter)
-
-
-def reject_outdated_violation(block: Block, error: SqlError) -> None:
-    """Raise 40001 if `error` is a constraint violation by a row that is outdated, and the snapshot cannot advance.
-
-    PostgreSQL checks constraints against the latest rows at every isolation level. Call this in a task.
-    """
-    transaction, key = block.transaction, error.violating_key
-    if transaction is None or key is None or transaction.is_read_committed or key in transaction.writes:
-        return
-    if transaction.store.get(key, transaction.snapshot) is not None:
-        block.session.context.catch_up()
-        if is_outdated(transaction, key, KEY_SHARE if error.sqlstate == "23505" else SHARE):
-            raise concurrent_update()
 
 
 def conflict_behind(error: SqlError, transaction: Transaction, lock_count: int, snapshot: int) -> LockConflict | None:

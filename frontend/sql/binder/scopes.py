@@ -177,14 +177,21 @@ class TableSource(Source):
         assert self.privileges is not None
         self.privileges.select(logical.CTID)
         binding, shared = self.query.binding, {each.name for each in self.table.columns if not each.dropped}
+        required = [self.privileges]
         for child in (
             with_descendants(binding.catalog, self.table)[1:] if self.table.children and not self.is_only else ()
         ):
             revealed = [each.number for each in child.columns if not each.dropped] if with_contents else child.row_key
             if own := [number for number in revealed if child.columns[number - 1].name not in shared]:
-                privileges = binding.require(child, "r", self.query)
+                required.append(privileges := binding.require(child, "r", self.query))
                 privileges.selected.update(own)
                 require_all_rows(binding, privileges)  # The child's policies do not apply to this scan.
+        # A view's reader could test guesses of the columns that the view hides against the checksum.
+        for each in required if with_contents and self.privileges.acting_role is not None else ():
+            reader = binding.require(each.relation, "r", self.query)
+            reader.acting_role = None
+            reader.select(logical.CTID)
+            require_all_rows(binding, reader)
 
     def build(self) -> logical.Plan:
         from frontend.sql.binder.row_security import barrier
