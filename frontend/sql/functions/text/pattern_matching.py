@@ -267,21 +267,13 @@ def similar_escape(pattern: str | None, escape: str | None) -> str | None:
     return None if pattern is None else _similar_expression(pattern, "\\" if escape is None else escape)
 
 
-_QUANTIFIER = re.compile(r"\\.|\[\^?\]?[^\]]*\]|(?<!\()(?:[*+?]|\{\d+(?:,\d*)?\})", re.DOTALL)
-
-
 @scalar("substring(text,text,text)")
 def substring_similar(text: str, pattern: str, escape: str, *, base: Flags = DEFAULT_FLAGS) -> str | None:
     """Implement SUBSTRING(text SIMILAR pattern ESCAPE escape).
 
     Returns the text matched between the separators. The part before the first separator matches as little as possible.
     """
-    expression = _similar_expression(pattern, escape)
-    head, separator, rest = expression.partition(_SEPARATORS[0])
-    if separator:
-        head = _QUANTIFIER.sub(lambda found: found[0] if found[0][0] in "\\[" else found[0] + "?", head)
-        expression = head + ")(" + rest.replace(_SEPARATORS[1], ")(?:")
-    return regexp_substring(text, expression, base=base)
+    return regexp_substring(text, _similar_expression(pattern, escape), base=base)
 
 
 # ── regular expressions ─────────────────────────────────────────────────────────────────────────────────────────────

@@ -9,9 +9,9 @@ However, it is three times as fast as RE2 on short texts. The parser therefore e
 milliseconds.
 
 **Match selection.** PostgreSQL picks the longest match at the leftmost start, or the shortest if the first quantifier
-is non-greedy. `re` picks the first alternative that succeeds, and RE2 picks either that or the longest. `mode` is set
-for patterns where this makes a difference. For those, the span of the match is determined first, and the groups are
-then captured by matching exactly that span.
+is non-greedy. `re` picks the first alternative that succeeds, and RE2 picks either that or the longest. For patterns
+where this makes a difference, they only find the match, and `regex_rules` decides what they cannot: the groups, and
+with `re` also the end.
 
 **Memory.** A compiled RE2 program may use up to `_PROGRAM_BYTES_MAX`, and the `_PROGRAMS_MAX` most recently used
 programs are cached.
@@ -29,6 +29,7 @@ from re2 import _re2
 
 from frontend.errors import unsupported
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly
+from frontend.sql.functions.text.regex_rules import UNMATCHED, Term, divide, ends
 
 UNBOUNDED_WAYS = 1000
 """The weight of an unbounded repetition in `Node.ways`."""
@@ -44,7 +45,6 @@ _INSTRUCTIONS_PER_BYTE = 16  # for `call_costly`. At worst, RE2 runs its whole p
 
 _ANYWHERE = _re2.RE2.Anchor.UNANCHORED
 _FROM_START = _re2.RE2.Anchor.ANCHOR_START
-_WHOLE = _re2.RE2.Anchor.ANCHOR_BOTH
 
 END = "\0"
 """Placeholder for the end-of-text anchor, which the engines spell differently. No pattern has a literal NUL."""
@@ -66,13 +66,18 @@ class Match(Protocol):
 
 
 class _Found:
-    """An RE2 match. Group 0 is the whole match, and a group that did not participate has the span (-1, -1)."""
+    """A match. Group 0 is the whole match, and a group that did not participate has the span (-1, -1).
 
-    __slots__ = ("_spans", "_text")
+    Args:
+        undivided: The pattern, if the spans of its groups are still to be determined. Many callers need none.
+    """
 
-    def __init__(self, text: str, spans: list[tuple[int, int]]) -> None:
+    __slots__ = ("_spans", "_text", "_undivided")
+
+    def __init__(self, text: str, spans: list[tuple[int, int]], undivided: Term | None = None) -> None:
         self._text = text
         self._spans = spans
+        self._undivided = undivided
 
     def start(self) -> int:
         return self._spans[0][0]
@@ -81,10 +86,13 @@ class _Found:
         return self._spans[0][1]
 
     def span(self, group: int, /) -> tuple[int, int]:
+        if group and self._undivided is not None:
+            divide(self._undivided, self._text, *self._spans[0], self._spans)
+            self._undivided = None
         return self._spans[group]
 
     def __getitem__(self, group: int, /) -> str | None:
-        start, end = self._spans[group]
+        start, end = self.span(group)
         return None if start < 0 else self._text[start:end]
 
     def groups(self) -> tuple[str | None, ...]:
@@ -118,9 +126,6 @@ class Expression:
 
     Attributes:
         groups: The number of capturing groups.
-        mode: "" if the first successful match is the one that PostgreSQL picks; "long" or "short" if the
-            longest or shortest match must be searched for.
-        width_max: The maximum length of a match in characters, or None if it is unbounded.
     """
 
     def __init__(
@@ -128,11 +133,9 @@ class Expression:
         source: str,
         flags: int,
         *,
-        mode: str = "",
-        width_max: int | None = None,
+        term: Term | None = None,
         ways: int = 1,
         regular: bool = True,
-        groups_ending_empty: tuple[int, ...] = (),
         beyond_ascii: Callable[[], Expression] | None = None,
     ) -> None:
         """Compile the pattern and decide up to which text length `re` is used.
@@ -140,10 +143,9 @@ class Expression:
         Args:
             source: The pattern as emitted by the parser.
             flags: Flags for `re.compile`.
+            term: The pattern for `regex_rules`, or None if the first successful match is the one that PostgreSQL picks.
             ways: The number of ways in which `re` can try to match from one position.
             regular: Whether RE2 can compile the pattern (see `linear`).
-            groups_ending_empty: Groups repeated by `+` that can match the empty string, such as `(a?)+`.
-                PostgreSQL repeats them once more at the end, and RE2 does not.
             beyond_ascii: Returns the expression for texts that are not ASCII, if this one is wrong for them.
         """
         self._beyond_ascii = beyond_ascii
@@ -151,20 +153,19 @@ class Expression:
         self.compiled = re.compile(python_source(source), flags)
         self._search = self.compiled.search
         self.groups = self.compiled.groups
-        self.mode = mode
-        self.width_max = width_max
-        self._groups_ending_empty = groups_ending_empty
+        self._term = term
+        self._checks_references = term is not None and term.refers_back
         program = _program(source, False, False) if regular else None
         self._weight = 1 + (program.ProgramSize() // _INSTRUCTIONS_PER_BYTE if program is not None else 0)
         self._matches_by_re_up_to = _characters_for_re(ways, len(source)) if regular else sys.maxsize
-        self._finds_by_re_up_to = -1 if regular and mode else self._matches_by_re_up_to
+        self._finds_by_re_up_to = -1 if regular and term else self._matches_by_re_up_to
 
     def matches(self, text: str) -> bool:
         """Check whether the expression matches anywhere in `text`."""
         if self._beyond_ascii is not None and not text.isascii():
             return self._beyond_ascii().matches(text)
         if len(text) <= self._matches_by_re_up_to:
-            return self._search(text) is not None
+            return (self.search(text) if self._checks_references else self._search(text)) is not None
         data = text.encode()
         match = self._automaton(longest=False, captures=False).Match
         if (cost_bytes := len(data) * self._weight) > VALUE_BYTES_MAX:
@@ -211,20 +212,17 @@ class Expression:
         place = start if is_ascii else len(text[:start].encode())
         known_byte, known_character = place, start
         size = len(data)
-        match = None if self.mode else self._automaton(longest=False, captures=self.groups > 0).Match
+        match = None if self._term else self._automaton(longest=False, captures=self.groups > 0).Match
         while place <= size:
             spans = match(_ANYWHERE, data, place, size) if match is not None else self._preferred_spans(data, place)
             if spans[0][0] < 0:
                 return
             begin, end = spans[0]
-            for group in self._groups_ending_empty:
-                spans[group] = (spans[group][1], spans[group][1])
-            if is_ascii:
-                yield _Found(text, spans)
-            else:
+            if not is_ascii:
                 known_character += len(data[known_byte:begin].decode())
                 known_byte = begin
-                yield _Found(text, [_in_characters(data, begin, known_character, span) for span in spans])
+                spans = [_in_characters(data, begin, known_character, span) for span in spans]
+            yield _Found(text, spans, self._term)
             place = end
             if begin == end:
                 place += 1
@@ -232,19 +230,14 @@ class Expression:
                     place += 1
 
     def _preferred_spans(self, data: bytes, place: int) -> list[tuple[int, int]]:
-        """Return the byte spans of the next longest or shortest match (see `mode`) and of its groups."""
-        spans: list[tuple[int, int]]
-        program = self._automaton(longest=self.mode == "long", captures=False)
-        spans = program.Match(_ANYWHERE, data, place, len(data))
-        begin, end = spans[0]
-        if begin < 0:
-            return spans
-        if self.mode == "short":
+        """Return the byte span of the next longest or shortest match, followed by a placeholder for each group."""
+        assert self._term is not None
+        is_short = self._term.prefers == "short"
+        program = self._automaton(longest=not is_short, captures=False)
+        begin, end = program.Match(_ANYWHERE, data, place, len(data))[0]
+        if begin >= 0 and is_short:
             end = _shortest_end(program, data, begin, end)
-        if not self.groups:
-            return [(begin, end)]
-        spans = self._automaton(longest=False, captures=True).Match(_WHOLE, data, begin, end)
-        return spans
+        return [(begin, end), *[UNMATCHED] * self.groups]
 
     # Matching with Python's re
 
@@ -257,22 +250,19 @@ class Expression:
             yield found
             start = found.end() + 1 if found.end() == found.start() else found.end()
 
-    def _preferred_match(self, text: str, start: int) -> re.Match[str] | None:
-        found = self._search(text, start)
-        if found is None or not self.mode:
-            return found
-        begin, end = found.span()
-        fullmatch = self.compiled.fullmatch
-        if self.mode == "long":
-            limit = len(text) if self.width_max is None else min(len(text), begin + self.width_max)
-            candidates = range(limit, end - 1, -1)
-        else:
-            candidates = range(begin, end + 1)
-        for candidate in candidates:
-            preferred = fullmatch(text, begin, candidate)
-            if preferred is not None:
-                return preferred
-        return found
+    def _preferred_match(self, text: str, start: int) -> Match | None:
+        if (term := self._term) is None:
+            return self._search(text, start)
+        while start <= len(text) and (found := self._search(text, start)) is not None:
+            begin = found.start()
+            for end in ends(term, text, begin, len(text)):
+                spans = [(begin, end), *[UNMATCHED] * self.groups]
+                if not term.refers_back:
+                    return _Found(text, spans, term)
+                if divide(term, text, begin, end, spans):
+                    return _Found(text, spans)
+            start = begin + 1
+        return None
 
 
 def _characters_for_re(ways: int, source_characters: int) -> int:

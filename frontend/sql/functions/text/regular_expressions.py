@@ -9,8 +9,8 @@ r"""Translation of PostgreSQL's advanced regular expressions (AREs; manual, 9.7.
 * **Match selection.** PostgreSQL picks the longest match at the leftmost start, or the shortest if the first quantifier
   is non-greedy, whereas the engines pick the first alternative that succeeds. The parser detects patterns where this
   can differ: alternatives that may start with the same character, a mix of greedy and non-greedy quantifiers, or a
-  choice between strings together with another choice, as in `.?(ab)*`. For those, `regex_engine` determines the end of
-  the match before it captures groups.
+  choice between strings together with another choice, as in `.?(ab)*`. Unless the next character decides every choice,
+  such a pattern is also translated for `regex_rules`.
 * **Running time.** RE2 uses finite automata, as PostgreSQL does. It lacks back references and look-around, so such
   patterns go to `re`, which backtracks and can take arbitrarily long. `re` can be interrupted, and the caller is
   responsible for doing so.
@@ -26,6 +26,7 @@ from functools import lru_cache, partial
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import text_cache
 from frontend.sql.functions.text.regex_engine import END, UNBOUNDED_WAYS, WAYS_MAX, Expression, linear, python_source
+from frontend.sql.functions.text.regex_rules import Term, loosened, repetition, sequence
 from frontend.types.character_types import ASCII, CharacterType, Ranges
 from frontend.types.integers import saturating_int
 
@@ -136,10 +137,10 @@ class Node:
     """A parsed subexpression: its translated source and the known properties of its matches.
 
     Attributes:
-        kind: "piece" (a leaf), "sequence" or "alternatives" (of `parts`), or "group" (around the only part).
+        kind: "piece" (a leaf); "sequence" or "alternatives" (of `parts`); "group" or "repetition" (of the only part);
+            or "reference" (back to the only part).
         first: The characters that a match can start with. OTHER represents all non-ASCII characters.
         nullable: Whether the node can match the empty string.
-        width_max: The maximum length of a match in characters, or None if it is unbounded.
         prefers: PostgreSQL's greediness attribute: "long", "short" or "" (no preference).
         single: The character set if the node matches exactly one character, otherwise None.
         last: The characters that a match can end with.
@@ -148,12 +149,12 @@ class Node:
         ways_at_end: Like `ways`, but for the case that nothing after the node can fail.
         capture: The group number if the node is a capturing group, otherwise 0.
         set_source: The contents of a bracket expression equivalent to `single`, or "" if there is none.
+        low, high: The bounds of a repetition. None means no limit.
     """
 
     source: str
     first: frozenset[int] = frozenset()
     nullable: bool = True
-    width_max: int | None = 0
     prefers: str = ""
     single: frozenset[int] | None = None
     parts: list[Node] = field(default_factory=list)
@@ -163,10 +164,8 @@ class Node:
     capture: int = 0
     set_source: str = ""
     kind: str = "piece"
-
-
-def _add_widths(left: int | None, right: int | None) -> int | None:
-    return None if left is None or right is None else left + right
+    low: int = 1
+    high: int | None = 1
 
 
 _LITERAL_SPECIAL = frozenset("\\.^$*+?{}[]|()-&~# \t\n\r\v\f")
@@ -212,17 +211,15 @@ class _Parser:
         self.place = 0
         self.flags = flags
         self.groups_opened = 0
-        self.groups_closed: set[int] = set()
+        self.groups_closed: dict[int, Node] = {}
         self.overlapping_branches = False
         self.choice_count = 0  # alternations and repetitions
         self.chooses_strings = False  # one of them is not about single characters
         self.saw_short = False
         self.saw_long = False
         self.lookarounds = 0  # The number of look-around groups currently open.
-        self.looks_ahead = False  # Whether a span matches depends on the text after it.
         self.regular = True  # No construct so far needs more than a finite automaton.
         self.refers_back = False
-        self.groups_ending_empty: list[int] = []
         self.depends_on_alphabet = False  # The translation differs with `Flags.beyond_ascii`.
 
     # characters
@@ -259,7 +256,7 @@ class _Parser:
                 for code in characters
                 for folded in ((code,) if code >= 128 else (ord(chr(code).lower()), ord(chr(code).upper())))
             )
-        return Node(source, characters, False, 1, single=characters, last=characters)
+        return Node(source, characters, False, single=characters, last=characters)
 
     def literal(self, character: str) -> Node:
         code = ord(character)
@@ -285,11 +282,8 @@ class _Parser:
         return node
 
     def complement_of_class(self, name: str) -> Node:
-        # \D and \W do not match newlines in newline-sensitive matching
         characters, source = self.members(name)
-        removed = (characters - {OTHER}) | (NEWLINE if self.flags.newline_any else frozenset())
-        newline = r"\n" if self.flags.newline_any and name != "space" else ""
-        return self.one_of(EVERYTHING - removed, f"[^{source}{newline}]")
+        return self.one_of(EVERYTHING - (characters - {OTHER}), f"[^{source}]")
 
     def anything(self) -> Node:
         if self.flags.newline_any:
@@ -305,12 +299,11 @@ class _Parser:
             branches.append(self.branch(closing))
         if len(branches) == 1:
             return branches[0]
+        self.saw_long = True
         if all(branch.set_source for branch in branches):
             characters = frozenset().union(*(branch.first for branch in branches))
             inside = "".join(branch.set_source for branch in branches)
-            return Node(
-                *(f"[{inside}]", characters, False, 1, "long"), single=characters, set_source=inside, last=characters
-            )
+            return Node(f"[{inside}]", characters, False, "long", single=characters, set_source=inside, last=characters)
         seen: set[int] = set()
         overlaps = False
         for branch in branches:
@@ -323,13 +316,10 @@ class _Parser:
         def ways(each: list[int]) -> int:
             return min(WAYS_MAX, sum(each)) if overlaps else max(each)
 
-        self.saw_long = True
-        widths = [branch.width_max for branch in branches]
         return Node(
             "|".join(branch.source for branch in branches),
             frozenset(seen),
             any(branch.nullable for branch in branches),
-            None if None in widths else max(width for width in widths if width is not None),
             "long",
             parts=branches,
             kind="alternatives",
@@ -352,18 +342,15 @@ class _Parser:
             return parts[0]
         first, nullable = _beginnings(parts)
         last, _ = _beginnings([_reversed(part) for part in reversed(parts)])
-        width: int | None = 0
         ways = ways_at_end = 1
         for part in parts:
             ways_at_end = min(WAYS_MAX, ways * part.ways_at_end)
-            width = _add_widths(width, part.width_max)
             ways = min(WAYS_MAX, ways * part.ways)
         prefers = next((part.prefers for part in parts if part.prefers), "")
         return Node(
             _joined(parts),
             first,
             nullable,
-            width,
             prefers,
             parts=parts,
             kind="sequence",
@@ -392,7 +379,8 @@ class _Parser:
         if self.peek() in ("*", "+", "?") or _COUNT.match(self.text, self.place):
             raise invalid("quantifier operand invalid")
         fixed = low == high and source.startswith("{") and "," not in source
-        if fixed:
+        # PostgreSQL ignores {1,1} at the end of a branch, after a group that has no greediness of its own.
+        if fixed or (low == high == 1 and atom.capture and not atom.prefers and self.peek() in ("", "|", ")")):
             prefers = atom.prefers
         else:
             prefers = "short" if short else "long"
@@ -400,20 +388,22 @@ class _Parser:
                 self.saw_short = True
             else:
                 self.saw_long = True
-        width = None if atom.width_max is None or (high is None and atom.width_max) else atom.width_max * (high or 0)
         if high == 0:
-            return Node(f"(?:{atom.source}){{0}}", frozenset(), True, 0, prefers)
+            self.overlapping_branches |= atom.kind == "group"  # `re` lets `\1*` match although the group has not.
+            return Node(f"(?:{atom.source}){{0}}", kind="sequence")
         ways = _ways_of_repetition(atom, low, high)
         self.choice_count += not fixed or atom.single is None  # A fixed count repeats the choices inside a group.
-        self.chooses_strings |= not fixed and atom.single is None
-        if low and high is None and atom.nullable and atom.capture and atom.capture == self.groups_opened:
-            self.groups_ending_empty.append(atom.capture)
+        self.chooses_strings |= not fixed and (atom.single is None or atom.kind == "group")
+        self.overlapping_branches |= atom.nullable  # An empty round is an alternative to none.
         return Node(
             f"{atom.source}{source}{'?' if short and not fixed else ''}",
             atom.first,
             atom.nullable or low == 0,
-            width,
             prefers,
+            parts=[atom],
+            kind="repetition",
+            low=low,
+            high=high,
             last=atom.last,
             ways=ways,
             ways_at_end=1 if atom.single is not None else ways,
@@ -462,14 +452,10 @@ class _Parser:
         if character == "^":
             return Node("(?m:^)" if self.flags.newline_anchors else r"\A"), True
         if character == "$":
-            return self.constraint("(?m:$)" if self.flags.newline_anchors else END)
+            return Node("(?m:$)" if self.flags.newline_anchors else END), True
         if character == "\\":
             return self.escape()
         return self.literal(character), False
-
-    def constraint(self, source: str) -> tuple[Node, bool]:
-        self.looks_ahead = True
-        return Node(source), True
 
     def boundary(self, source: str) -> tuple[Node, bool]:
         """Return the constraint for a kind of word boundary. `source` is its translation for ASCII texts."""
@@ -477,7 +463,7 @@ class _Parser:
         if self.flags.beyond_ascii:
             self.regular = False
             source = source.replace(r"\b", f"(?:{_WORD_BEGINS}|{_WORD_ENDS})").replace(_CLASS_SOURCE["word"], word)
-        return self.constraint(source)
+        return Node(source), True
 
     def parenthesis(self) -> tuple[Node, bool]:
         for opening in ("(?:", "(?=", "(?!", "(?<=", "(?<!"):
@@ -486,7 +472,6 @@ class _Parser:
                 inner = self.closed(opening != "(?:")
                 if opening == "(?:":
                     return self.wrapped("(?:", inner), False
-                self.looks_ahead = True
                 self.regular = False
                 if opening.startswith("(?<"):
                     return Node(_lookbehind(opening, inner)), True
@@ -494,11 +479,12 @@ class _Parser:
         if self.peek(2) == "(?":
             raise invalid("quantifier operand invalid")
         self.place += 1
+        if self.lookarounds:  # Parentheses do not capture there.
+            return self.wrapped("(?:", self.closed(False)), False
         self.groups_opened += 1
         number = self.groups_opened
         inner = self.closed(False)
-        self.groups_closed.add(number)
-        group = self.wrapped("(", inner)
+        group = self.groups_closed[number] = self.wrapped("(", inner)
         group.capture = number
         return group, False
 
@@ -519,7 +505,6 @@ class _Parser:
             f"{opening}{inner.source})",
             inner.first,
             inner.nullable,
-            inner.width_max,
             inner.prefers,
             inner.single,
             [inner],
@@ -544,7 +529,7 @@ class _Parser:
         if character == "A":
             return Node(r"\A"), True
         if character == "Z":
-            return self.constraint(END)
+            return Node(END), True
         if character == "m":
             return self.boundary(_WORD_BEGINS)
         if character == "M":
@@ -563,8 +548,9 @@ class _Parser:
                 if number not in self.groups_closed or self.lookarounds:
                     raise invalid("invalid backreference number")
                 self.regular = False
-                self.refers_back = True
-                return Node(f"(?:\\{number})", EVERYTHING, True, None, last=EVERYTHING), False
+                self.refers_back = self.chooses_strings = True
+                group, source = self.groups_closed[number], f"(?:\\{number})"
+                return Node(source, EVERYTHING, group.nullable, parts=[group], last=EVERYTHING, kind="reference"), False
         self.place -= 1
         return self.literal(chr(self.character_escape())), False
 
@@ -736,6 +722,50 @@ def _ways_of_repetition(atom: Node, low: int, high: int | None) -> int:
     return min(WAYS_MAX, (high - low + 1) * atom.ways ** min(high, 30))
 
 
+def _is_deterministic(node: Node, following: frozenset[int], *, is_repeated: bool = False) -> bool:
+    """Check that the next character decides every choice, and that no group can keep the text of an earlier round.
+
+    Args:
+        following: The characters that can come after the node.
+    """
+    parts = node.parts
+    if node.kind == "reference" or (node.capture and is_repeated):
+        return False
+    if node.kind == "repetition":
+        if parts[0].nullable or (node.low != node.high and node.first & following):
+            return False
+        if node.high != 1:
+            following, is_repeated = following | node.first, True
+    if node.kind == "alternatives" and (node.nullable or sum(len(part.first) for part in parts) > len(node.first)):
+        return False
+    for part in reversed(parts):
+        if not _is_deterministic(part, following, is_repeated=is_repeated):
+            return False
+        if node.kind == "sequence":
+            following = following | part.first if part.nullable else part.first
+    return True
+
+
+def _term(node: Node, flags: int, references: dict[int, Term]) -> Term:
+    """Translate a node for `regex_rules`. `flags` are those of `re`, and `references` is a cache by group number."""
+    if node.kind == "piece":
+        source = python_source(node.source)
+        return Term("constraint" if node.single is None else "character", (), node.prefers, source, flags)
+    if node.kind == "reference":
+        if (number := node.parts[0].capture) not in references:
+            group = loosened(_term(node.parts[0], flags, references))
+            references[number] = Term("reference", (group,), flags=flags, number=number)
+        return references[number]
+    parts = tuple([_term(part, flags, references) for part in node.parts])
+    if node.kind == "repetition":
+        if node.parts[0].kind == "reference":
+            return replace(parts[0], low=node.low, high=node.high, prefers=node.prefers)
+        return repetition(parts[0], node.low, node.high, node.prefers)
+    if node.kind == "alternatives":
+        return Term("alternatives", parts, node.prefers)
+    return Term("group", parts, node.prefers, number=node.capture) if node.capture else sequence(parts)
+
+
 # ── options and compilation ─────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -813,17 +843,16 @@ def compile_expression(pattern: str, flags: Flags = DEFAULT_FLAGS) -> Expression
         mixed = parser.saw_long and parser.saw_short
         # Repetitions of single characters are safe, because one that starts later never ends earlier.
         is_ambiguous = parser.overlapping_branches or (parser.chooses_strings and parser.choice_count > 1)
-        needs_length_search = (mixed or is_ambiguous) and (regular or not parser.looks_ahead)
+        needs_rules = mixed or (is_ambiguous and not _is_deterministic(tree, frozenset()))
         ignores_case = flags.ignore_case and parser.refers_back
         depends_on_alphabet = parser.depends_on_alphabet or (ignores_case and flags.ctype is not ASCII)
+        re_flags = (0 if flags.beyond_ascii else re.ASCII) | (re.IGNORECASE if ignores_case else 0)
         return Expression(
             tree.source,
-            (0 if flags.beyond_ascii else re.ASCII) | (re.IGNORECASE if ignores_case else 0),
-            mode=(tree.prefers or "long") if needs_length_search else "",
-            width_max=tree.width_max,
+            re_flags,
+            term=_term(tree, re_flags, {}) if needs_rules else None,
             ways=tree.ways_at_end,
             regular=regular,
-            groups_ending_empty=tuple(parser.groups_ending_empty),
             beyond_ascii=beyond_ascii if depends_on_alphabet else None,
         )
     except RecursionError:
