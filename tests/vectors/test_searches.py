@@ -430,3 +430,16 @@ def test_an_error_in_the_indexed_expression_rejects_the_row(db: Database) -> Non
     for first, second in ((create, insert), (insert, create)):
         with pytest.raises(psycopg.errors.DataException, match="expected 3 dimensions"):
             db.run(f"CREATE TABLE mixed (v vector); {first}; {second}")
+
+
+@pytest.mark.parametrize("method", ["hnsw", "ivfflat"])
+@pytest.mark.parametrize(("name", "operator", "step"), [("l2", "<->", 0), ("cosine", "<=>", 1)])
+def test_all_ties_are_found(plain: Database, method: str, name: str, operator: str, step: int) -> None:
+    """The cosine distances of parallel vectors are equal, although their ranks in the index may differ."""
+    plain.run(f"CREATE INDEX ON item USING {method} (v vector_{name}_ops)")
+    for count in (2, 7, 41, 150):
+        plain.run(f"UPDATE item SET v = array_fill(5 + id * {step}, ARRAY[4]) WHERE id < {count}")
+        query = f"SELECT id FROM item WHERE id <> 3 ORDER BY {{v {operator} '[5,5,5,5]'}}"
+        plain.check(f"SELECT id FROM ({query} FETCH FIRST 3 ROWS WITH TIES) x ORDER BY id")
+        plain.check(f"{query}, id DESC LIMIT 3")
+        plain.check(f"{query}, id LIMIT 2 OFFSET 1")

@@ -24,7 +24,8 @@ def _slot_of(pipe: Pipeline, scan: VectorScan) -> str:
 def _produce_search(pipe: Pipeline, node: VectorSearch, scope: Scope, needed: Needed, consume: Consume) -> None:
     assert node.count is not None
     scan = next(item for item in walk.walk(node.input, (VectorSearch, *walk.SUBQUERIES)) if type(item) is VectorScan)
-    search = pipe.function.local(f"{pipe.module.bind(Search, 'Search')}({pipe.code(node.count, scope)})", "search")
+    arguments = f"{pipe.code(node.count, scope)}, {node.needs_ties}"
+    search = pipe.function.local(f"{pipe.module.bind(Search, 'Search')}({arguments})", "search")
     pipe.function.line(f"{_slot_of(pipe, scan)} = {search}")
 
     def counted(row: Scope) -> None:

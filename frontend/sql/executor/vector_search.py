@@ -6,6 +6,8 @@ transaction's own rows are always returned, and the scan ends early only when th
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -26,6 +28,10 @@ GROWTH_MIN, GROWTH_MAX = 2, 16
 CANDIDATES_MAX = 20_000
 OWN_ROWS_MAX = 5_000
 """A transaction that has written more of the table's rows compares all rows."""
+TIES_MAX = 8
+"""A search that needs ties compares all rows if it finds more. A graph does not lead to all of many equal vectors."""
+RANK_ERROR = 1e-5
+"""The relative difference up to which two ranks, which have single precision, may stand for the same distance."""
 
 Pairs = Iterable[tuple[bytes, bytes]]
 
@@ -45,7 +51,7 @@ class Question(NamedTuple):
 
 
 class Candidates(NamedTuple):
-    """Row keys without their prefix, nearest first, and for each a rank that is equal for equal distances."""
+    """Row keys without their prefix, nearest first, and for each a rank that grows with the distance."""
 
     keys: list[bytes]
     ranks: list[float]
@@ -58,12 +64,13 @@ class Search:
         missing_count: How many more rows must pass the plan's filters. The generated code counts it down.
     """
 
-    __slots__ = ("_last_rank", "_seen", "_wanted_count", "missing_count")
+    __slots__ = ("_last_rank", "_needs_ties", "_seen", "_wanted_count", "missing_count")
 
-    def __init__(self, wanted_count: int) -> None:
+    def __init__(self, wanted_count: int, needs_ties: bool) -> None:
+        self._needs_ties = needs_ties
         self.missing_count = self._wanted_count = wanted_count
         self._seen: set[bytes] = set()
-        self._last_rank: float | None = None
+        self._last_rank = -math.inf
 
     def chunks(
         self, state: ExecutionState, scan: VectorScan, vector: bytes | str | None, hides_rows: bool
@@ -121,8 +128,8 @@ class Search:
                 end = start + min(max(wanted, start), CHUNK_ROWS)
                 ranks = dict(zip(map(low.__add__, found.keys[start:end]), found.ranks[start:end], strict=True))
                 yield self._until_enough(reader, ranks, is_metered=is_metered)
-                if self.missing_count <= 0 and found.ranks[end : end + 1] != [self._last_rank]:
-                    return True
+                if self.missing_count <= 0:
+                    return not self._needs_ties or (yield from self._ties(reader, scan, found, is_metered=is_metered))
                 start = end
             if len(found.keys) < count or count == count_max:
                 break
@@ -133,13 +140,27 @@ class Search:
         return False
 
     def _until_enough(self, reader: Reader, ranks: dict[bytes, float], *, is_metered: bool) -> Pairs:
-        """Yield new candidates while rows are missing, and then their ties, which a second sort key may prefer."""
+        """Yield new candidates while rows are missing."""
         for pair in _existing(reader, [key for key in ranks if key not in self._seen], is_metered=is_metered):
-            if self.missing_count <= 0 and ranks[pair[0]] != self._last_rank:
+            if self.missing_count <= 0:
                 return
             self._seen.add(pair[0])
-            self._last_rank = ranks[pair[0]]
+            self._last_rank = max(self._last_rank, ranks[pair[0]])
             yield pair
+
+    def _ties(
+        self, reader: Reader, scan: VectorScan, found: Candidates, *, is_metered: bool
+    ) -> Generator[Pairs, None, bool]:
+        """Yield the other candidates that are as near as the farthest row so far, or return False if more may exist."""
+        last, low = self._last_rank, keys.prefix(scan.table.storage, 0)
+        error = RANK_ERROR * (1.0 if scan.metric == "cosine" else abs(last))
+        start, end = bisect_left(found.ranks, last - error), bisect_right(found.ranks, last + error)
+        if end == len(found.ranks) or end - start > TIES_MAX:
+            return False
+        rest = [key for key in map(low.__add__, found.keys[:end]) if key not in self._seen]
+        for place in range(0, len(rest), CHUNK_ROWS):
+            yield _existing(reader, rest[place : place + CHUNK_ROWS], is_metered=is_metered)
+        return True
 
 
 def _existing(reader: Reader, wanted: list[bytes], *, is_metered: bool) -> Pairs:

@@ -29,4 +29,9 @@ class VectorScan(Scan):
 
 @plan_node
 class VectorSearch(Limit):
-    """A limit that makes the `VectorScan` below it end after `count` rows have arrived. Further rows pass too."""
+    """A limit that makes the `VectorScan` below it end after `count` rows have arrived. Further rows pass too.
+
+    With `needs_ties`, the result depends on all rows at the last distance, because of WITH TIES or a second sort key.
+    """
+
+    needs_ties: bool

@@ -115,7 +115,8 @@ def with_vector_search(
     source = ordered(matched.input, [DistanceKey(expression=matched.keys[0].expression)], wanted)
     if source is None or not _streams_from_index(source):
         return exact
-    search = VectorSearch(columns=source.columns, input=source, count=count, offset=None)
+    needs_ties = bool(limit.with_ties) or len(sort.keys) > 1
+    search = VectorSearch(columns=source.columns, input=source, count=count, offset=None, needs_ties=needs_ties)
     if REQUEST_COST + CANDIDATE_FACTOR * planner.cost(search).total > planner.cost(exact).total:
         return exact
     return replace(sort, input=search, keys=planner.expressions(sort.keys))
