@@ -15,10 +15,26 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context, StreamContext
 from frontend.types.characters import decode_utf8
 from frontend.types.interface import Decoder, Encoder, TypeBehavior
-from storage.catalog.objects import EnumType
+from storage.catalog.objects import EnumLabel, EnumType
 
 _DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"  # In byte order.
 _BASE = len(_DIGITS)
+
+
+class UncommittedLabel(EnumLabel, frozen=True):
+    """A label that the current transaction has added. It is stored, and read back after COMMIT, as an `EnumLabel`."""
+
+
+def usable_key(record: EnumType, label: EnumLabel) -> str:
+    """Return a label's key as a value of the type.
+
+    Raises:
+        SqlError: 55P04 if the label is uncommitted. A value could outlive a rollback, and another label reuse its key.
+    """
+    if type(label) is UncommittedLabel:
+        hint = "New enum values must be committed before they can be used."
+        raise SqlError("55P04", f'unsafe use of new value "{label.name}" of enum type {record.name}', hint=hint)
+    return label.key
 
 
 def first_keys(count: int) -> list[str]:
@@ -78,21 +94,21 @@ def _middle_above(low: str) -> str:
 
 def enum_behavior(record: EnumType) -> TypeBehavior:
     """Build the `TypeBehavior` of an enum type, which converts between labels and the strings stored for them."""
-    keys = {label.name: label.key for label in record.labels}
+    labels = {label.name: label for label in record.labels}
     names = {label.key: label.name for label in record.labels}
     encoded = {label.key: label.name.encode() for label in record.labels}
 
     def read(text: str, typmod: int, context: Context) -> str:
-        key = keys.get(text)
-        if key is None:
+        label = labels.get(text)
+        if label is None:
             raise SqlError("22P02", f'invalid input value for enum {record.name}: "{text}"')
-        return key
+        return usable_key(record, label)
 
     def decoder(typmod: int, context: Context) -> Decoder:
         return lambda data: read(decode_utf8(data), typmod, context)
 
     def encoder(context: Context) -> Encoder:
-        if isinstance(context, StreamContext):  # The journal lacks a label if its transaction also dropped the type.
+        if isinstance(context, StreamContext):  # Events of earlier builds can have labels that were never committed.
             return lambda value: encoded.get(value, b"???")
         return encoded.__getitem__
 

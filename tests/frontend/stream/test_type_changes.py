@@ -33,12 +33,14 @@ TYPES = """CREATE TYPE public.e AS ENUM ('a'); CREATE DOMAIN public.d AS public.
 CREATE TYPE public.c AS (x public.e, y numeric); CREATE TYPE public.n AS (x public.c[], y public.d);
 CREATE TYPE public.r AS RANGE (subtype = public.e)"""
 DROP_TYPES = "DROP TYPE r, n, c, d, e CASCADE"
-LABEL = "enum_last(NULL::e)"
+LAST_LABEL = """CREATE FUNCTION last_label() RETURNS text STABLE LANGUAGE plpgsql AS $$
+BEGIN RETURN enum_last(NULL::e); EXCEPTION WHEN unsafe_new_enum_value_usage THEN RETURN enum_first(NULL::e); END $$"""
+LABEL = "last_label()::e"
 FIELDS = f"jsonb_build_object('x', {LABEL}, 'y', 1.5)"
 VALUES = {
     "e": LABEL,
     "d": LABEL,
-    "e[]": "enum_range(NULL::e)",
+    "e[]": f"enum_range(NULL, {LABEL})",
     "r": f"r({LABEL}, NULL)",
     "c": f"jsonb_populate_record(NULL::c, {FIELDS})",
     "c[]": f"ARRAY[jsonb_populate_record(NULL::c, {FIELDS})]",
@@ -64,6 +66,7 @@ def writer(server: Server) -> Iterator[Connection]:
     with server.connect(dbname=name) as connection:
         connection.prepare_threshold = None
         connection.execute(f"{TYPES}; CREATE PUBLICATION p FOR ALL TABLES; CREATE TABLE last (); CREATE SEQUENCE s")
+        connection.execute(LAST_LABEL)
         connection.execute(f"SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")
         yield connection
     with server.connect() as first:
@@ -207,12 +210,12 @@ def test_random_histories(server: Server, writer: Connection, seed: int) -> None
 
 ADD, RENAME = "ALTER TYPE e ADD VALUE 'b'", "ALTER TYPE e RENAME VALUE 'a' TO 'z'"
 HISTORIES = {
-    "nested types": [[create(*"cdnr"), insert(*"cdnr")], [RENAME], [insert(*"cdnr")], [ADD, insert(*"cdnr")]],
+    "nested types": [[create(*"cdnr"), insert(*"cdnr")], [RENAME], [insert(*"cdnr")], [ADD], [insert(*"cdnr")]],
     "newer table": [
         [create("regclass"), "INSERT INTO t VALUES (1, 't')"],
         ["CREATE TABLE u ()", "INSERT INTO t VALUES (2, 'u')"],
     ],
-    "dropped table": [[create(*"ec")], [ADD, insert(*"ec"), "DROP TABLE t", "DROP TYPE c CASCADE", create()]],
+    "dropped table": [[create(*"ec")], [ADD], [insert(*"ec"), "DROP TABLE t", "DROP TYPE c CASCADE", create()]],
     "rewritten table": [[create("e"), insert("e")], ["ALTER TABLE t ALTER v0 TYPE text", insert("text"), DROP_TYPES]],
 }
 
@@ -222,10 +225,10 @@ def test_fixed_histories(server: Server, writer: Connection, name: str) -> None:
     check(server, writer, HISTORIES[name])
 
 
-def test_a_label_that_was_never_committed_does_not_block_a_slot(writer: Connection) -> None:
+def test_a_type_that_is_altered_and_dropped_does_not_block_a_slot(writer: Connection) -> None:
     writer.execute(create(*"ec"))
     writer.execute(f"{ADD}; {insert(*'ec')}; DROP TABLE t; {DROP_TYPES}")
-    assert [row[1] for binary in (False, True) for _, row in pgoutput(writer, binary=binary)] == [b"???"] * 2
+    assert [row[1] for binary in (False, True) for _, row in pgoutput(writer, binary=binary)] == [b"a"] * 2
 
 
 def test_old_rows_pass_the_old_row_filter(writer: Connection) -> None:

@@ -17,7 +17,7 @@ from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import MemberKind, change_member_owner, implements, missing
 from frontend.sql.parser import ast
-from frontend.types.enums import first_keys, key_after, key_between
+from frontend.types.enums import UncommittedLabel, first_keys, key_after, key_between
 from storage.catalog import type_oids
 from storage.catalog.objects import (
     CompositeType,
@@ -188,12 +188,12 @@ def _with_label(environment: DdlEnvironment, record: EnumType, node: ast.AlterEn
     before = labels[place - 1].key if place else ""
     key = key_between(before, labels[place].key) if place < len(labels) else key_after(before)
     order = _shown_order([label.order for label in labels], place)
-    labels.insert(place, EnumLabel(environment.draft.new_oid(), node.label, key, order))
+    labels.insert(place, UncommittedLabel(environment.draft.new_oid(), node.label, key, order))
     if order in (
         labels[place - 1].order if place else None,
         labels[place + 1].order if place + 1 < len(labels) else None,
     ):
-        labels = [EnumLabel(label.oid, label.name, label.key, float(at)) for at, label in enumerate(labels, 1)]
+        labels = [msgspec.structs.replace(label, order=float(at)) for at, label in enumerate(labels, 1)]
     return msgspec.structs.replace(record, labels=tuple(labels))
 
 

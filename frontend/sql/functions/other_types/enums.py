@@ -5,21 +5,21 @@ from __future__ import annotations
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.types.enums import usable_key
 from storage.catalog.objects import EnumType
 
 
-def _keys(context: Context, oid: int) -> list[str]:
-    """Return the internal values (keys) of an enum type in sort order."""
+def _enum(context: Context, oid: int) -> EnumType:
     record = context.catalog.user_type(oid)
     assert isinstance(record, EnumType)  # An anyenum parameter only accepts enums.
-    return [label.key for label in record.labels]
+    return record
 
 
 def _end(context: Context, oid: int, place: int) -> str:
-    keys = _keys(context, oid)
-    if not keys:
-        raise SqlError("55000", f"enum {context.catalog.objects[oid].name} contains no values")
-    return keys[place]
+    record = _enum(context, oid)
+    if not record.labels:
+        raise SqlError("55000", f"enum {record.name} contains no values")
+    return usable_key(record, record.labels[place])
 
 
 @scalar("enum_first(anyenum)", context=True, typed=True)
@@ -34,15 +34,16 @@ def enum_last(context: Context, value: str | None, *, argument_types: tuple[int,
 
 @scalar("enum_range(anyenum)", context=True, typed=True)
 def enum_range_all(context: Context, value: str | None, *, argument_types: tuple[int, ...]) -> list[str]:
-    return _keys(context, argument_types[0])
+    return enum_range_bounds(context, None, None, argument_types=argument_types)
 
 
 @scalar("enum_range(anyenum,anyenum)", context=True, typed=True)
 def enum_range_bounds(
     context: Context, first: str | None, last: str | None, *, argument_types: tuple[int, ...]
 ) -> list[str]:
+    record = _enum(context, argument_types[0])
     return [
-        key
-        for key in _keys(context, argument_types[0])
-        if (first is None or key >= first) and (last is None or key <= last)
+        usable_key(record, label)
+        for label in record.labels
+        if (first is None or label.key >= first) and (last is None or label.key <= last)
     ]
