@@ -266,6 +266,9 @@ class Translator:
         # A failure is observable, so nothing above may be evaluated for a hidden row. No condition passes a LIMIT.
         return _limited(found, _ALL_ROWS) if node.security else found
 
+    def _Concealed(self, node: logical.Concealed, needed: Set[int]) -> Relation:
+        return self._relation(node.input, needed)  # No client receives DuckDB's errors.
+
     def _Project(self, node: logical.Project, needed: Set[int]) -> Relation:
         pairs = [pair for pair in zip(node.columns, node.expressions, strict=True) if pair[0].id in needed]
         below = self._relation(node.input, walk.references(tuple(item for _, item in pairs)))

@@ -118,6 +118,10 @@ class Context(Protocol):
         """
 
     @property
+    def is_acting(self) -> bool:
+        """Check whether the running code has a role that the client did not choose, as under SECURITY DEFINER."""
+
+    @property
     def is_restricted(self) -> bool:
         """Check whether a maintenance command is running the code of a relation's owner.
 

@@ -516,8 +516,6 @@ def test_a_condition_does_not_compute_a_column_of_a_hidden_row(boreal: Server, o
             f"{rows} WHERE who IN (TABLE o.parent) GROUP BY 1",
             f"SELECT 7 AS n UNION ALL {rows} WHERE who IN (TABLE o.parent)",
             "SELECT n FROM (SELECT who, s::int AS n FROM o.t) x JOIN o.parent ON a = who",
-            "SELECT n FROM (SELECT who, s::int n FROM o.t UNION ALL SELECT 1, 7) x WHERE who IN (TABLE o.parent)",
-            "SELECT n FROM o.t LEFT JOIN CAST(s AS int) n ON true WHERE who IN (TABLE o.parent)",
             f"SELECT n FROM ({rows} WHERE who IN (TABLE o.parent) UNION ALL SELECT 7) x WHERE n > (SELECT 0)",
             # The domain must not be checked for the NULL that the outer join adds.
             "SELECT n::int FROM (VALUES (1), (2)) v (a) LEFT JOIN (SELECT who, who::o.d n FROM o.t) x ON a = who",
@@ -528,3 +526,52 @@ def test_a_condition_does_not_compute_a_column_of_a_hidden_row(boreal: Server, o
             assert reader.values("SELECT max((SELECT n FROM o.v WHERE n = a)) FROM generate_series(1, 2) a") == ["1"], (
                 query
             )
+
+
+BARRIER_SETUP = f"""{SETUP}; SET ROLE sec_owner;
+CREATE TABLE o.t (who, s) AS VALUES (9, '{SECRET}'), (1, '1');
+CREATE FUNCTION o.parsed() RETURNS TABLE (who int, n int) STABLE SECURITY DEFINER LANGUAGE sql
+  AS 'SELECT who, s::int FROM o.t';
+CREATE FUNCTION o.loud(s text) RETURNS int LANGUAGE plpgsql
+  AS $$BEGIN RAISE INFO '%', s; IF s = '1' THEN RETURN 1; END IF;
+  RAISE '%', s USING ERRCODE = '53000', DETAIL = s, HINT = s, COLUMN = s; END$$;
+CREATE FUNCTION o.run(s text) RETURNS int LANGUAGE plpgsql AS $$BEGIN EXECUTE format('SELECT 1 / (2 / length(%L))', s);
+  RETURN 1; END$$;
+CREATE FUNCTION o.definer() RETURNS int SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT n FROM o.v); END';
+CREATE VIEW o.inner WITH (security_barrier) AS SELECT who, s::int AS n FROM o.t"""
+FAILING_ITEMS = (
+    "o.parsed()",
+    "o.inner",
+    "o.t LEFT JOIN CAST(s AS int) n ON true",
+    "o.t, o.loud(s) n",
+    "o.t, o.run(s) n",
+    "(SELECT who, s::int n FROM o.t UNION ALL SELECT 7, 7) x",
+    "(SELECT who, max(s::int) n FROM o.t GROUP BY 1) x",
+    "(WITH c AS MATERIALIZED (SELECT who, s::int n FROM o.t) TABLE c) x",
+    "(SELECT who, 1 n FROM o.t WHERE s::int > 0) x",
+    "(SELECT who, 1 n FROM o.t WHERE (SELECT max(s::int) FROM o.t) > 0) x",
+)
+HIDING = ("WHERE who IN (TABLE o.parent)", "JOIN o.parent ON a = who", "WHERE who + random() < 5")
+CAUGHT = """DO $$DECLARE a text; b text; c text; d text; BEGIN PERFORM n FROM o.v; EXCEPTION WHEN OTHERS THEN
+  GET STACKED DIAGNOSTICS a = PG_EXCEPTION_DETAIL, b = PG_EXCEPTION_HINT, c = PG_EXCEPTION_CONTEXT, d = COLUMN_NAME;
+  RAISE NOTICE '%', (SQLERRM, a, b, c, d); END$$"""
+
+
+@pytest.mark.long
+def test_the_errors_and_notices_of_a_barrier_view_show_no_hidden_value(boreal: Server, oracle: Oracle) -> None:
+    view = "CREATE OR REPLACE VIEW o.v WITH (security_barrier) AS SELECT {}; GRANT ALL ON o.v TO PUBLIC"
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        owner, reader = pair.connect(), pair.connect("sec_reader").boreal
+        owner.require(BARRIER_SETUP)
+        for query in [f"n FROM {item} {hiding}" for item in FAILING_ITEMS for hiding in HIDING]:
+            owner.require(view.format(query))
+            for sql in ("TABLE o.v", "SELECT 1 FROM abs(1) a WHERE a IN (TABLE o.v)", "SELECT o.definer()", CAUGHT):
+                seen, full = reader.run(sql), owner.boreal.run(sql)
+                assert SECRET not in str(seen), (query, sql)
+                assert (seen.rows, seen.sqlstate) == (full.rows, full.sqlstate), (query, sql)
+        owner.require(view.format("who AS n FROM o.t WHERE s::int > 0"))
+        for sql in ("TABLE o.v", "UPDATE o.v SET n = 1", "DELETE FROM o.v", "EXPLAIN ANALYZE TABLE o.v"):
+            assert reader.run(sql).error == ("22P02", 'error in security barrier view "v" ')
+            assert SECRET in str(owner.boreal.run(sql))
+        own = reader.run("SELECT r.tell(n) / 0 FROM o.v WHERE n = 1")
+        assert (own.error, own.notices) == (("22012", "division by zero "), {"as sec_reader"})

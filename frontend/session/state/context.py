@@ -33,6 +33,7 @@ from frontend.settings.settings import (
     split_identifiers,
 )
 from frontend.sql.ddl.stored.definitions import with_calls_resolved
+from frontend.sql.executor.concealment import is_concealed
 from frontend.sql.plan.snapshot_privileges import newer_than_snapshot
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
@@ -236,7 +237,6 @@ class SessionContext:
 
     @property
     def is_acting(self) -> bool:
-        """Check whether the running code has a role that the client did not choose, as under SECURITY DEFINER."""
         return bool(self._acting_role)
 
     @contextmanager
@@ -534,8 +534,8 @@ class SessionContext:
         self.send(SqlError(sqlstate, message, detail=detail, hint=hint, severity=severity))
 
     def send(self, notice: SqlError) -> None:
-        """Send a NoticeResponse unless its severity is below client_min_messages. INFO is always sent."""
-        if is_shown(notice.severity, self.settings.get("client_min_messages")):
+        """Send a NoticeResponse unless client_min_messages or a security barrier view suppresses it."""
+        if is_shown(notice.severity, self.settings.get("client_min_messages")) and not is_concealed(sys._getframe()):
             if self.routines.depth:
                 self.routines.abandon_attempt()
                 add_stack(notice, sys._getframe())

@@ -474,8 +474,8 @@ def _bind_sources(
     query.namespace = [*target_names, *query.namespace]
     set_lateral(query.namespace, False, True)
     condition = bind_clause(query, where, "WHERE") if where else None
-    if target.written is not None and target.written.barrier:
-        target.source.restriction = target.written.condition
+    if target.written is not None and target.written.barriers:
+        target.source.restriction, target.source.barriers = target.written.condition, target.written.barriers
     elif target.written is not None and target.written.condition is not None:
         condition = conjunction([part for part in (target.written.condition, condition) if part is not None])
     return [target.source, *sources], condition

@@ -30,6 +30,7 @@ from frontend.sql.binder.scopes import (
     Source,
     TableSource,
     VirtualSource,
+    behind_barrier,
     check_conflicts,
     make_join,
     set_lateral,
@@ -42,7 +43,6 @@ from frontend.sql.plan.required_privileges import RequiredPrivileges, has_option
 from frontend.sql.plan.transition_tables import TransitionTable
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.sql.plan.walk import conjunction
-from frontend.types import oids
 from storage.catalog.objects import Column, Index, Table, View
 from storage.catalog.objects import Sequence as SequenceRecord
 
@@ -275,10 +275,7 @@ def _view_plan(query: Query, view: View, alias: str) -> logical.Plan:
     with binding.inside_view(view.name, view):
         plan = bind_query(binding, with_locking(query, select, alias), None).finish()
     plan = _as_declared(query, plan, view.columns)
-    if has_option(view, "security_barrier"):
-        nothing = logical.Constant(type=oids.BOOL, value=True)
-        plan = logical.Filter(columns=plan.columns, input=plan, condition=nothing, security=True)
-    return plan
+    return behind_barrier(plan, (view,)) if has_option(view, "security_barrier") else plan
 
 
 def _bind_view(

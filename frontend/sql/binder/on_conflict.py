@@ -65,7 +65,7 @@ def bind_on_conflict(
     if written is None:
         assigned = bind_assignments(query, table, query.namespace[1], node.assignments)
         privileges.updated.update([number for number, _ in assigned.values])
-    elif written.barrier:  # The conflicting row may be one that the view hides.
+    elif written.barriers:  # The conflicting row may be one that the view hides.
         raise unsupported("ON CONFLICT DO UPDATE on a view with security_barrier", position=node.position)
     else:
         view = privileges.relation

@@ -24,7 +24,7 @@ from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.sql.plan.walk import free_columns, produced_columns, references
 from frontend.types import oids
 from frontend.types.collations import C_COLLATION
-from storage.catalog.objects import Column, Table
+from storage.catalog.objects import Column, Table, View
 from storage.catalog.partitions import with_descendants
 
 SYSTEM_COLUMNS: dict[str, tuple[int, int]] = {
@@ -93,6 +93,7 @@ class TableSource(Source):
 
     Attributes:
         restriction: A condition evaluated before the statement's own conditions, like row-level security.
+        barriers: The security barrier views that `restriction` comes from.
         named: The attributes referenced individually, not only as part of a whole-row reference.
         written_xmax: The value of xmax in RETURNING.
         view_plan: The query that supplies the rows if `table` is a `ViewTarget`.
@@ -102,6 +103,7 @@ class TableSource(Source):
 
     view_plan: logical.Plan | None = None
     restriction: logical.Expression | None = None
+    barriers: tuple[View, ...] = ()
     written_xmax: logical.Expression | None = None
     is_only = False
     sample: Callable[[logical.Plan], logical.Plan] | None = None
@@ -221,9 +223,17 @@ class TableSource(Source):
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
         if self._security is not None:
             scan = logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
+            scan = behind_barrier(scan, self.barriers) if self.barriers else scan
         if self.sample is not None:
             return self.sample(scan)
         return scan
+
+
+def behind_barrier(plan: logical.Plan, views: tuple[View, ...]) -> logical.Plan:
+    """Protect the rows that the plan of security barrier views hides, from outer conditions and from its own errors."""
+    concealed = logical.Concealed(columns=plan.columns, input=plan, views=views)
+    nothing = logical.Constant(type=oids.BOOL, value=True)
+    return logical.Filter(columns=plan.columns, input=concealed, condition=nothing, security=True)
 
 
 def _view_as_scan(plan: logical.Plan, columns: tuple[logical.Column, ...], attributes: tuple[int, ...]) -> logical.Plan:

@@ -48,7 +48,7 @@ class WrittenView:
         item: The view's columns, as expressions over the base table's row.
         filters: The WHERE clauses of the view and its underlying views, innermost view first.
         attributes: The table attribute number for each view column that is a plain table column.
-        barrier: Whether the view or any underlying view has security_barrier.
+        barriers: Those of the view and its underlying views that have security_barrier.
         levels: One pair for this view, each underlying view, and finally the table: (required privileges, map from the
             table's attribute numbers to the relation's own).
         checks: The conditions that CHECK OPTION imposes on written rows, innermost view first.
@@ -58,7 +58,7 @@ class WrittenView:
     item: NamespaceItem
     filters: tuple[logical.ViewCheck, ...]
     attributes: dict[str, int]
-    barrier: bool
+    barriers: tuple[View, ...]
     levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
     checks: tuple[logical.ViewCheck, ...]
     paths: dict[str, tuple[int, ...]]
@@ -147,7 +147,7 @@ def view_target(
     with binding.inside_view(view.name, view):
         relation = as_written(find_relation(binding, source.relation)[0], command)
         filters: tuple[logical.ViewCheck, ...] = ()
-        barrier = has_option(view, "security_barrier")
+        barriers: tuple[View, ...] = (view,) if has_option(view, "security_barrier") else ()
         levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
         checks: tuple[logical.ViewCheck, ...] = ()
         if isinstance(relation, View):
@@ -155,7 +155,7 @@ def view_target(
             cascades = is_checked or view.check_option == "cascaded"
             below = view_target(query, relation, inner_alias, None, command, row_ids, make, lower, cascades)
             inner, filters, levels, checks = below.item, below.filters, below.levels, below.checks
-            barrier = barrier or below.barrier
+            barriers += below.barriers
         else:
             assert isinstance(relation, Table)
             inner = make(relation, inner_alias, privileges)
@@ -206,7 +206,7 @@ def view_target(
     if not attributes and command not in ("DELETE", ""):
         raise _not_updatable(view, command, "Views that have no updatable columns")
     item = NamespaceItem(alias, columns, None, schema=schema, relation_oid=view.oid)
-    return WrittenView(item, filters, attributes, barrier, ((privileges, own), *levels), checks, paths)
+    return WrittenView(item, filters, attributes, barriers, ((privileges, own), *levels), checks, paths)
 
 
 def require_checkable(binding: StatementBinding, view: View) -> None:

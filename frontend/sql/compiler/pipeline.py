@@ -240,6 +240,16 @@ class Pipeline:
         """Emit code that outputs the columns `ids` of each row of `node`."""
         self.produce(node, scope, ids, lambda row: self.function.push(row_code(row, ids)))
 
+    def input_function(self, hint: str, node: logical.Plan, scope: Scope, ids: list[int]) -> str:
+        """Generate a rows function for the columns `ids` of a streaming node's input; return the source of its call."""
+        goal, self.row_goal = self.row_goal and SOME, None
+
+        def build(pipe: Pipeline, inner: Scope) -> None:
+            pipe.row_goal, pipe.function.may_stop = goal, self.function.may_stop
+            pipe.push_rows(node, inner, ids)
+
+        return self.rows_function(hint, node, scope, build)
+
     def produce_separately(
         self, hint: str, node: logical.Plan, scope: Scope, needed: Needed, consume: Consume, write: Callable[..., None]
     ) -> None:

@@ -277,6 +277,7 @@ PRODUCERS: dict[type, Producer] = {
 _PASS_GOAL_ON = (
     logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin,
     NestedLoop, OneTimeFilter, logical.SetOperation, logical.ProjectSet, logical.Append, subquery_lookups.Prefetch,
+    logical.Concealed,
 )  # fmt: skip
 """Node types that pass the number of rows needed (`Pipeline.row_goal`) on to their input."""
 

@@ -21,6 +21,7 @@ from frontend.sql.compiler.pushdown import plan_filter
 from frontend.sql.compiler.scans import ctid_precondition
 from frontend.sql.compiler.subquery_lookups import filter_with_lookups, with_lookups
 from frontend.sql.executor import operators, spilling
+from frontend.sql.executor.concealment import concealed, concealed_batches
 from frontend.sql.executor.cte_rows import CteRows
 from frontend.sql.executor.values import flattened
 from frontend.sql.functions.record_columns import checked_record
@@ -82,6 +83,15 @@ def produce_one_time_filter(
     """Emit code that runs the input only if the condition is TRUE."""
     with pipe.function.block(f"if {pipe.test(node.condition, scope)}:"):
         pipe.produce(node.input, scope, needed, consume)
+
+
+def produce_concealed(pipe: Pipeline, node: logical.Concealed, scope: Scope, needed: Needed, consume: Consume) -> None:
+    """Emit a view's query as a separate function, so that its errors can be told from those of its consumer."""
+    ids, row, bind = sorted(needed & produced_columns(node)), pipe.module.fresh("r"), pipe.module.bind
+    rows = pipe.input_function("view", node.input, scope, ids)
+    wrapper, rows = (concealed, f"lambda: {rows}") if pipe.function.kind == "plain" else (concealed_batches, rows)
+    call = f"{bind(wrapper, 'concealed')}(state.context, {bind(node.views, 'views')}, {rows})"
+    pipe.consume_batches(call, row, lambda: consume(scope | row_bindings(row, ids)))
 
 
 def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -484,6 +494,7 @@ def produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, need
 
 PRODUCERS: dict[type, Any] = {
     logical.Filter: produce_filter,
+    logical.Concealed: produce_concealed,
     OneTimeFilter: produce_one_time_filter,
     logical.Project: produce_project,
     logical.OneRow: produce_one_row,

@@ -98,8 +98,9 @@ class PlanDescriber:
             return self._node(expanded(plan.input, conjuncts(plan.condition)))
         if isinstance(plan, logical.Filter):
             return self._filter(plan)
-        if isinstance(plan, VectorSearch) or (isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys)):
-            return self._node(plan.input)
+        is_sorted = isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys)
+        if is_sorted or isinstance(plan, VectorSearch | logical.Concealed):
+            return self._node(next(walk.inputs_of(plan)))
         if isinstance(plan, logical.With):
             return self._with(plan)
         found = self._describe(plan)
@@ -126,7 +127,7 @@ class PlanDescriber:
         """Describe a filter as a property of its input node."""
         inner = self._node(plan.input)
         below = plan.input
-        while isinstance(below, logical.Filter):
+        while isinstance(below, logical.Filter | logical.Concealed):
             below = below.input
         own = walk.produced_columns(below) if isinstance(below, _NAMED) else frozenset()
         condition = conjunction(

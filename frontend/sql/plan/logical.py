@@ -554,6 +554,17 @@ class Filter(Plan):
 
 
 @plan_node
+class Concealed(Plan):
+    """The input rows, which the security barrier `views` compute. See `frontend.sql.executor.concealment`.
+
+    Conditions may move into this node, but no expression may move out of it.
+    """
+
+    input: Plan
+    views: tuple[View, ...] = field(compare=False)
+
+
+@plan_node
 class Project(Plan):
     """A projection: `expressions[i]` computes `columns[i]`. Other input columns are dropped."""
 

@@ -552,11 +552,7 @@ def flatten_inner_joins(
         item = waiting.pop()
         if isinstance(item, logical.Join) and joins_each_once(item, estimates):
             parts += conjuncts(item.condition)
-            if item.lateral and isinstance(item.left, logical.Join) and item.left.kind == "semi":
-                relations.append(item.left)  # The LATERAL item must not see the rows that it hides (`late_columns`).
-                waiting.append(item.right)
-            else:
-                waiting += item.right, item.left
+            waiting += item.right, item.left
         elif isinstance(item, logical.Filter) and not item.security and joins_each_once(item.input, estimates):
             parts += conjuncts(item.condition)
             waiting.append(item.input)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from functools import cache
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import proc_by_signature
 from frontend.sql.binder.collations import is_key
 from frontend.sql.plan import logical, walk
@@ -89,6 +90,17 @@ def leaking_columns(plan: logical.Plan) -> set[int]:
                 if walk.references(value) & found or not is_leakproof(value):
                     found.add(column.id)
     return found
+
+
+def may_fail_for_hidden_row(view: logical.Plan) -> bool:
+    """Check whether a view passes stored values to anything that is not leakproof, other than in its select list."""
+    while isinstance(view, logical.Project) and not walk.contains(view.expressions, walk.SUBQUERIES):
+        view = view.input
+    return any(
+        is_routine(getattr(item, "proc_oid", 0))
+        or (may_leak(item) and walk.contains(item, (logical.ColumnRef, logical.CaseValue, logical.Plan)))
+        for item in walk.find(view, (logical.Expression, logical.AggregateCall, logical.WindowCall))
+    )
 
 
 def may_leak(node: object) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import conjuncts
 
-_PASSING = (logical.Filter, logical.Sort, logical.Limit, logical.Distinct, logical.LockRows)
+_PASSING = (logical.Filter, logical.Sort, logical.Limit, logical.Distinct, logical.LockRows, logical.Concealed)
 
 
 def never_null(plan: logical.Plan, column: int) -> bool:

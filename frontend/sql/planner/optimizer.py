@@ -82,6 +82,8 @@ FILTERED_ORDER_RISK = 2.0
 EXTREMES_MAX = 8
 REPLANNED_MAX = 16  # subplans replanned per statement; nested joins would need exponentially many
 
+_STREAMING = logical.Project, logical.ProjectSet, logical.Filter, logical.LockRows, logical.Distinct, logical.Concealed
+
 _EXTREMES = {"min": False, "bool_and": False, "every": False, "max": True, "bool_or": True}
 """Aggregates whose result is the first value in some order, and whether that order is descending."""
 
@@ -554,9 +556,7 @@ class Planner(JoinPlanner):
             return [self._others(node, self._partly(node.input, wanted))]
         if isinstance(node, logical.SetOperation) and node.operation == "union":
             return [replace(node, left=self._partly(node.left, wanted), right=self._partly(node.right, wanted))]
-        if not isinstance(
-            node, logical.Project | logical.ProjectSet | logical.Filter | logical.LockRows | logical.Distinct
-        ):
+        if not isinstance(node, _STREAMING):
             return []
         if isinstance(node.input, logical.Scan | logical.VirtualScan | logical.Join) and isinstance(
             node, logical.Filter
@@ -658,6 +658,9 @@ class Planner(JoinPlanner):
             return self._ordered_virtual(scan, conditions, keys)
         if isinstance(scan, logical.Scan) and ENABLED.ordered_scans:
             return self._ordered_scan(scan, conditions, keys, wanted)
+        if isinstance(source, logical.Concealed):
+            inner = self._ordered(source.input, keys, wanted)
+            return None if inner is None else replace(source, input=inner)
         if conditions:
             inner = self._ordered(scan, keys, self._rows_for(source, scan, wanted))
             return None if inner is None else filtered(inner, self.expressions(tuple(conditions)))
@@ -839,7 +842,7 @@ class Planner(JoinPlanner):
 
 def _may_fail_early(node: logical.Plan, outer: frozenset[int]) -> bool:
     """Check whether a condition on `outer` columns was pushed to where it can fail for rows that the node drops."""
-    if isinstance(node, logical.Project | logical.Filter):
+    if isinstance(node, logical.Project | logical.Filter | logical.Concealed):
         return _may_fail_early(node.input, outer)
     if isinstance(node, logical.SetOperation) and node.operation == "union":
         return _may_fail_early(node.left, outer) or _may_fail_early(node.right, outer)

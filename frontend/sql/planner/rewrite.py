@@ -34,7 +34,13 @@ from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
 from frontend.sql.planner.late_columns import compute_late
-from frontend.sql.planner.leakproof import is_leakproof, leaking_columns, may_substitute, stable_operand
+from frontend.sql.planner.leakproof import (
+    is_leakproof,
+    leaking_columns,
+    may_fail_for_hidden_row,
+    may_substitute,
+    stable_operand,
+)
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
 from frontend.types import oids
@@ -345,7 +351,7 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         return _push_set_operation(plan, conditions)
     if isinstance(plan, logical.Aggregate):
         return _push_aggregate(plan, conditions)
-    if isinstance(plan, logical.Sort | logical.LockRows):
+    if isinstance(plan, logical.Sort | logical.LockRows | logical.Concealed):
         down, above = split(conditions, _movable)
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.Distinct):
@@ -376,7 +382,7 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
 
 def _tests_own_conditions_first(plan: logical.Plan) -> bool:
     """Check whether a condition that can fail is sure to be tested last if it is pushed into `plan`."""
-    while isinstance(plan, logical.Project):
+    while isinstance(plan, logical.Project | logical.Concealed):
         plan = plan.input
     while isinstance(plan, logical.Filter) and not plan.security and not has_subquery(plan.condition):
         plan = plan.input
@@ -385,6 +391,8 @@ def _tests_own_conditions_first(plan: logical.Plan) -> bool:
 
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
     """Push conditions into a security barrier. Those that could leak hidden rows always stay above it."""
+    if isinstance(plan.input, logical.Concealed) and not may_fail_for_hidden_row(view := plan.input.input):
+        plan = view if isinstance(view, logical.Filter) and view.security else replace(plan, input=view)
     is_ordered = _tests_own_conditions_first(plan.input)
     if not is_ordered or has_subquery(plan.input):
         plan = replace(plan, input=compute_late(plan.input))

@@ -128,7 +128,7 @@ def _streams_from_index(plan: logical.Plan) -> bool:
         if plan.kind == "inner" and _streams_from_index(plan.right):
             return True
         return plan.kind in ("inner", "left", "semi", "anti") and _streams_from_index(plan.left)
-    if isinstance(plan, logical.Project | logical.Filter | OneTimeFilter):
+    if isinstance(plan, logical.Project | logical.Filter | logical.Concealed | OneTimeFilter):
         return _streams_from_index(plan.input)
     return isinstance(plan, VectorScan)
 
