@@ -85,3 +85,12 @@ class Routines(Protocol):
 
     def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Iterator[Any]:
         """Yield the batches of `run(state)`, a plan that calls routines, while they run nested in it."""
+
+    def open_cursor(self, run: Callable[[Any], Iterator[Any]], state: Any, tables: frozenset[int]) -> Iterator[Any]:
+        """Return the batches of a cursor's plan, which makes each call of a routine a `cursor_step`.
+
+        Until the iterator ends or is closed, this session cannot alter the tables with the OIDs `tables`.
+        """
+
+    def cursor_step(self, attempt: Callable[[], Any]) -> Any:
+        """Return `attempt()`, which waits for locks and is retried by itself, unless a function is fetching the row."""

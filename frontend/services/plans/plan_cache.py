@@ -10,17 +10,18 @@ role and search path, which are part of the cache keys, and for every catalog in
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError
-from frontend.sql.compiler.plan import can_run_inline
+from frontend.sql.compiler.plan import can_run_inline, compile_cursor
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
-from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
+from frontend.sql.plan.logical import Call, Constant, Delete, Insert, Merge, OneRow, Update, VirtualScan
 from frontend.sql.plan.value_identity import identity
-from frontend.sql.plan.walk import walk, walk_local
+from frontend.sql.plan.walk import contains, walk, walk_local
 from frontend.transaction.schema_checks import parts_id
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -112,6 +113,7 @@ class PlannedStatement:
 
     lease_skips = 0
     footprint: Footprint | None = None
+    _for_cursor: tuple[CompiledPlan, Callable[[ExecutionState], Iterator[Any]]] | None = None
 
     def __init__(
         self,
@@ -220,6 +222,25 @@ class PlannedStatement:
         if self.columnar is not None:
             return self.columnar.steps(state, self.compiled, self.choose)
         return self.compiled.run(state)
+
+    @cached_property
+    def is_stepwise(self) -> bool:
+        """Check for a query that locks rows or calls routines or volatile functions, whose cursors use `for_cursor`.
+
+        As in PostgreSQL, a statement that modifies data itself always runs to completion. So does one that reads a
+        system catalog or a transition table, because a cursor's view does not preserve their rows.
+        """
+        bound = self.bound
+        is_query = bool(self.compiled.source) and not contains(bound.plan, (Insert, Update, Delete, Merge, VirtualScan))
+        return is_query and (self.writes or bound.volatile)
+
+    def for_cursor(self, state: ExecutionState) -> Callable[[ExecutionState], Iterator[Any]]:
+        """Return the result of `compile_cursor` for the plan variant that suits an execution."""
+        compiled, found = self.compiled if self.choose is None else self.choose(state), self._for_cursor
+        if found is None or found[0] is not compiled:
+            run = compile_cursor(compiled.statement, is_remote=state.transaction.store.is_remote)
+            found = self._for_cursor = compiled, run
+        return found[1]
 
     def description(self, formats: tuple[int, ...]) -> bytes:
         """Return the RowDescription for these format codes (one per column), or NoData if no rows are returned."""

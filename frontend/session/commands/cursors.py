@@ -1,8 +1,8 @@
 """SQL cursors (DECLARE, FETCH, MOVE, CLOSE), implemented as named portals.
 
 A cursor sees the data as of DECLARE, regardless of later writes by its transaction. A forward-only cursor is the plan's
-generator, suspended after the last FETCH. A SCROLL cursor keeps the rows that it has produced. A WITH HOLD cursor runs
-to completion at DECLARE, on its transaction's snapshot, and survives COMMIT.
+generator, suspended after the last FETCH. A SCROLL cursor keeps the rows that it has produced. A WITH HOLD cursor
+survives COMMIT, because it runs to completion: at COMMIT if it has side effects in a block, or else at DECLARE.
 
 If neither SCROLL nor NO SCROLL is given, PostgreSQL allows backward fetches when the plan makes them cheap. Boreal
 serves them from the kept rows, so it keeps rows for every cursor not declared NO SCROLL. A cursor that locks rows is
@@ -70,12 +70,16 @@ def _opened(
     portal.created_us = postgres_now()
     portal.scroll = node.scroll is not False and not planned.bound.writes
     portal.level = len(client.block.savepoints)
-    yield from client.portals.start(portal, view)
+    # At COMMIT, the query of a SECURITY DEFINER function would run with the privileges of that function's caller.
+    completes = node.hold and (client.context.is_acting or not (planned.is_stepwise and client.block.state.in_block))
+    yield from client.portals.start(portal, view, completes=completes)
     if portal.scroll or node.hold:
         portal.kept = SpilledRows(client.limits.files)
-    if node.hold:
-        yield from _keep(portal, 0)
-        portal.hold = True
+    if completes:
+        yield from portal.keep(0)
+    elif node.hold:
+        client.portals.has_unfinished_hold = True
+    portal.hold = node.hold
     return portal
 
 
@@ -92,19 +96,6 @@ def _check_locking(node: ast.DeclareCursor, query: ast.Statement) -> None:
             raise SqlError(sqlstate, message, detail=f"{kind} cursors must be READ ONLY.")
 
 
-def _keep(portal: Portal, wanted: int) -> Generator[Signal, None, None]:
-    """Produce rows until the cursor has kept `wanted` of them, or all rows if `wanted` is 0."""
-    assert portal.kept is not None
-    while portal.has_rows or not portal.exhausted:
-        missing = wanted - portal.kept.total
-        if wanted and missing <= 0:
-            return
-        rows = yield from portal.take_ready(max(missing, 0))
-        portal.kept.extend(rows)
-        if rows and portal.track_memory(rows):
-            yield from portal.spill(portal.kept)
-
-
 def fetch(client: Client, node: ast.Fetch) -> Generator[Signal, None, tuple[Portal, Rows, int]]:
     """Run FETCH or MOVE, and return (cursor, rows, row count).
 
@@ -112,7 +103,7 @@ def fetch(client: Client, node: ast.Fetch) -> Generator[Signal, None, tuple[Port
         SqlError: 34000 if the cursor does not exist; 55000 if it has failed or cannot scan backward.
     """
     portal = find(client, node.cursor)
-    if portal.failed:
+    if portal.failed or portal.is_running:
         raise SqlError("55000", f'portal "{portal.name}" cannot be run')
     direction, count = node.direction, node.count
     if direction == "backward" and count is not None and count < 0:
@@ -158,6 +149,7 @@ def _forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]
         if kept is None:
             rows = yield from portal.take(count or 0)
         else:
+            yield from portal.keep(0 if count is None else portal.place + count)
             rows = kept.between(portal.place, kept.total if count is None else portal.place + count)
         portal.place += count_of(rows)
         portal.at_end = count is None or count_of(rows) < count
@@ -165,7 +157,7 @@ def _forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]
     if count == 0:
         return kept.between(portal.place - 1, portal.place) if portal.place else []
     wanted = 0 if count is None else portal.place + count
-    yield from _keep(portal, wanted)
+    yield from portal.keep(wanted)
     rows = kept.between(portal.place, wanted or kept.total)
     at_end = count is None or count_of(rows) < count
     portal.place += count_of(rows)
@@ -196,15 +188,22 @@ def _scroll(portal: Portal, direction: str, count: int | None) -> Generator[Sign
     if direction == "relative":
         target += portal.place
     elif target < 0:
-        yield from _keep(portal, 0)
+        yield from portal.keep(0)
         target += kept.total + 1
     if target > 0:
-        yield from _keep(portal, target)
+        yield from portal.keep(target)
     portal.place = max(0, min(target, kept.total + 1))
     return kept.between(target - 1, target) if target > 0 else []
 
 
-def close(client: Client, name: str) -> None:
-    """Close the cursor with this name. Raise 34000 if it does not exist."""
-    find(client, name)
-    client.portals.close(name)
+def close(client: Client, name: str | None) -> None:
+    """Close the cursor with this name, or with None all that are not running.
+
+    Raises:
+        SqlError: 34000 if it does not exist; 24000 if it is in use.
+    """
+    idle = [each for each in client.portals.by_name.values() if not each.is_running]
+    for portal in idle if name is None else [find(client, name)]:
+        if portal.is_pinned or portal.is_running:
+            raise SqlError("24000", f'cannot drop {"pinned" if portal.is_pinned else "active"} portal "{portal.name}"')
+        client.portals.close(portal.name)

@@ -426,11 +426,8 @@ def _fetch(client: Client, node: ast.Fetch, arguments: Arguments) -> Steps:
 
 
 def _close(client: Client, node: ast.CloseCursor, arguments: Arguments) -> CommandResult:
-    if node.name is None:
-        client.portals.close_all()
-        return CommandResult("CLOSE CURSOR ALL")
     cursors.close(client, node.name)
-    return CommandResult("CLOSE CURSOR")
+    return CommandResult("CLOSE CURSOR ALL" if node.name is None else "CLOSE CURSOR")
 
 
 def _explain(client: Client, node: ast.Explain, arguments: Arguments) -> Steps:

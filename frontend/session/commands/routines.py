@@ -9,6 +9,8 @@ run in one of two ways:
   (`frontend.session.state.runner.Runner.execute`): each of its statements waits and is retried by itself, and the body
   may end the transaction.
 
+A cursor cannot be retried, so each call that its plan makes is a statement of its own (`cursor_step`).
+
 Routines never run in a forked worker, because they can change any state of the session.
 Whatever can change the scope while a body runs must clear `Context.known_scope`, by which the body notices it.
 
@@ -20,12 +22,13 @@ from __future__ import annotations
 import sys
 import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from frontend.builtin.lookup import is_redefined
 from frontend.errors import Interrupted, SqlError, unsupported
@@ -36,6 +39,7 @@ from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedS
 from frontend.session.commands.audit import note_error
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
+from frontend.session.state.portals import Portal, cursor_batches
 from frontend.session.state.prepared import PreparedStatement, in_failed_transaction
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
@@ -43,12 +47,13 @@ from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.collations import field_collations
 from frontend.sql.ddl.routines.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
+from frontend.sql.executor.cursor_locks import require_versions
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
-from frontend.sql.routines.results import ALL, Result
+from frontend.sql.routines.results import ALL, ON_DEMAND, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
@@ -69,6 +74,7 @@ if TYPE_CHECKING:
     from frontend.sql.routines.signatures import Body
     from frontend.sql.routines.sites import Query, Values
     from frontend.transaction.visibility import Reader
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import View
 
 Value = TypeVar("Value")
@@ -78,6 +84,9 @@ Command = Callable[["Client", ast.Statement, str, Arguments], Generator[Signal, 
 ROWS_PER_CHECK = 100
 _QUERY_LENGTH_MAX = 65_536
 UNDONE_OIDS_MAX = 100_000
+
+LOOP_PREFETCH_ROWS = 10, 50
+"""How many rows PostgreSQL fetches for a loop over a query, first and later, unless the body may commit."""
 
 ATTEMPT_SECONDS = 0.003
 """How long routines may run in the first attempt of an inline statement, which cannot yield."""
@@ -129,11 +138,15 @@ class SessionRoutines:
         self._view: Reader | None = None  # What such a routine reads
         self._cpu_end = self._attempt_end = 0.0
         self._cursor_count = 0
+        self._is_fetching = False  # A cursor's plan is running, outside any of its steps.
+        self._cursor_catalogs: WeakKeyDictionary[Reader, Catalog] | None = None  # The schema that each cursor reads
         self._effects_count = 0  # Calls of definers, and statements in routines that may have written
 
     # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
+        if self._is_fetching:
+            return self.cursor_step(partial(self.call, site, arguments))
         scope, found = site.latest
         if scope == self.scope():
             return self._run(found[0], found[1], arguments)
@@ -154,6 +167,8 @@ class SessionRoutines:
         return iter(result if routine.returns_set else (result,))
 
     def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
+        if self._is_fetching:
+            return self.cursor_step(partial(self.query, text, types))
         if len(text) > _QUERY_LENGTH_MAX:  # It is parsed and planned without preemption.
             raise SqlError("54000", f"a query of more than {_QUERY_LENGTH_MAX} characters cannot be used here")
         routine = Routine(
@@ -181,7 +196,7 @@ class SessionRoutines:
             self._bodies.put(key, site := CallSite(oid, (), oids.TRIGGER, (), key[1], key[2]))
         return self.call(site, (data, old, new))
 
-    def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Iterator[Any]:
+    def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Generator[Any, None, None]:
         self._stay_in_node()
         view = state.cursor_view or state.transaction.view()
         batches = run(state)
@@ -325,6 +340,59 @@ class SessionRoutines:
             self.depth = depth
             self._view, self._is_read_only, self._may_commit = outer
 
+    # ── cursors ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def open_cursor(self, run: Callable[[Any], Iterator[Any]], state: Any, tables: frozenset[int]) -> Iterator[Any]:
+        self._cursor_catalogs = self._cursor_catalogs or WeakKeyDictionary()
+        self._cursor_catalogs.setdefault(state.cursor_view, self.context.catalog)
+        batches = self._cursor_batches(run, state, tables)
+        next(batches)
+        return batches
+
+    def _cursor_batches(self, run: Callable[[Any], Iterator[Any]], state: Any, tables: frozenset[int]) -> Iterator[Any]:
+        batch: Any = []
+        with state.transaction.using(tables), closing(self.steps(run, state)) as batches:
+            while batch is not None:
+                yield batch
+                self._is_fetching = True
+                try:
+                    batch = next(batches, None)
+                finally:
+                    self._is_fetching = False
+
+    def cursor_step(self, attempt: Callable[[], Value]) -> Value:
+        self._is_fetching = False
+        try:
+            result: Value = self.tasks.run_here(self._runner.execute(partial(_as_steps, attempt)))
+        finally:
+            self._is_fetching = True
+        return result
+
+    def _require_readable(self, view: Reader, planned: PlannedStatement) -> None:
+        """Raise 40001 if a plan needs a newer schema than the rows of `view` have."""
+        if self._cursor_catalogs and (catalog := self._cursor_catalogs.get(view)) is not None:
+            require_versions(self._block.current(), catalog, planned.relations)
+
+    def _open_loop(self, planned: PlannedStatement, state: ExecutionState) -> Callable[[bool], Iterator[Any]]:
+        """Start the query of a FOR loop as a cursor, and return its `Result.fetch`."""
+        self.abandon_attempt()
+        portal = Portal(
+            self.unused_cursor_name(), None, planned, (), planned.text_formats, planned.columns, state=state
+        )
+        state.cursor_view = state.cursor_view or state.transaction.view()
+        portal.iterator, portal.is_pinned = cursor_batches(planned, state), True
+        return partial(self._loop_rows, portal)
+
+    def _loop_rows(self, portal: Portal, prefetches: bool) -> Iterator[Any]:
+        count, later_count = LOOP_PREFETCH_ROWS if prefetches and not self._may_commit else (1, 1)
+        self._client.portals.open(portal)
+        try:
+            while count_of(rows := self._run_command(portal.take(count))):
+                yield from rows
+                count = later_count
+        finally:
+            self._client.portals.close(portal.name)
+
     # ── DO and CALL ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def do(self, node: ast.Do) -> Generator[Signal, None, None]:
@@ -403,6 +471,8 @@ class SessionRoutines:
             raise SqlError("2D000", "invalid transaction termination")
         if len(block.savepoints) > 1:
             raise SqlError("2D000", f"cannot {'commit' if commits else 'roll back'} while a subtransaction is active")
+        for portal in [each for each in self._client.portals.by_name.values() if each.is_pinned and not each.held]:
+            portal.rows, portal.held = self._run_command(portal.take(0)), True  # Its loop outlasts the transaction.
         modes = [(name, self._client.settings.show(name)[1]) for name in MODES] if chains else []
         self.context.catch_up()  # for the snapshot of the next transaction
         block.statement.end_compound()
@@ -498,8 +568,14 @@ class SessionRoutines:
             if self._block.draft is not None:
                 arguments = Arguments(values, (), query.binder_variables(values))
                 planned = self.plan_for_view(planned, query.node, arguments)
+            self._require_readable(self._view, planned)
         self._effects_count += writes
-        rows, count = self._rows_of(planned, state, query.rows_max)
+        if (rows_max := query.rows_max) == ON_DEMAND:
+            has_effects = planned.is_stepwise and (writes or planned.bound.volatile)
+            if has_effects and (self.tasks.is_attempting or self.tasks.is_running_here):
+                return Result([], 0, record, self._open_loop(planned, state))
+            rows_max = ALL
+        rows, count = self._rows_of(planned, state, rows_max)
         if writes and transaction.has_remote_locks:
             confirm_locks(transaction)
         self.context.known_scope = 0
@@ -513,6 +589,8 @@ class SessionRoutines:
             raise _not_volatile(planned)
         if self._block.statement.is_nested:
             self._view = self._view or self._block.current().view()
+        if self._view is not None:
+            self._require_readable(self._view, planned)
         return self._view
 
     def plan_for_view(self, planned: PlannedStatement, node: ast.Statement, arguments: Arguments) -> PlannedStatement:
@@ -576,18 +654,25 @@ class SessionRoutines:
             block.statement.restorers.setdefault("prepared", partial(_put_back, prepared, prepared.copy()))
         arguments = NO_ARGUMENTS if variables is None else Arguments(values, (), variables)
         self._effects_count += 1
-        outer = self._is_top, block.statement.is_nested, block.statement.is_alone
-        self._is_top, block.statement.is_nested, block.statement.is_alone = False, not self._is_top, False
-        try:
-            result = self.tasks.run_here(self._command(client, node, text, arguments))
-        finally:
-            self._is_top, block.statement.is_nested, block.statement.is_alone = outer
-            self.context.known_scope = 0
-        if isinstance(node, _CURSOR_COMMANDS):
+        if isinstance(node, ast.Fetch):  # A conflict inside FETCH ends the cursor's plan.
+            self._note_cursor(node, text)
+        result = self._run_command(self._command(client, node, text, arguments))
+        if isinstance(node, ast.DeclareCursor | ast.CloseCursor):
             self._note_cursor(node, text)
         count = result.tag.rpartition(" ")[2]
         record = None if result.columns is None else _record_class(result.columns)
         return Result(result.rows, int(count) if count.isdigit() else count_of(result.rows), record)
+
+    def _run_command(self, steps: Generator[Signal, None, Value]) -> Value:
+        """Run the steps of a utility statement, as a nested statement unless the body is at the top."""
+        statement = self._block.statement
+        outer = self._is_top, statement.is_nested, statement.is_alone
+        self._is_top, statement.is_nested, statement.is_alone = False, not self._is_top, False
+        try:
+            return self.tasks.run_here(steps)
+        finally:
+            self._is_top, statement.is_nested, statement.is_alone = outer
+            self.context.known_scope = 0
 
     def _note_cursor(self, node: ast.DeclareCursor | ast.Fetch | ast.CloseCursor, text: str) -> None:
         """Arrange that a retry closes the cursors that the attempt has opened, or fails if it has used older ones."""
@@ -693,6 +778,7 @@ ROUTINE_STEPS.add(
     SessionRoutines._run_plan,
     SessionRoutines._compile,
     SessionRoutines._plan,
+    SessionRoutines._open_loop,
     SessionRoutines._rows_of,
 )
 

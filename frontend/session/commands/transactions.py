@@ -66,7 +66,7 @@ def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") ->
     if kind == "rollback":
         block.rollback()
         return prefix + _ROLLBACK_TAG
-    if kind != "commit" or block.state is FAILED or block.constraints.pending:
+    if kind != "commit" or block.state is FAILED or block.constraints.pending or client.portals.has_unfinished_hold:
         return None
     replies = client.replies
     replies.prefix = prefix
@@ -154,6 +154,7 @@ def _end(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     commits = node.kind == "commit" and block.state is not FAILED
     if commits:
         block.move("commit")
+        yield from client.portals.complete_holdable()
         yield from client.runner.commit()
     else:
         block.rollback()

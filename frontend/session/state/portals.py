@@ -11,12 +11,15 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from sys import getsizeof
+from types import GeneratorType
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import Interrupted, SqlError
 from frontend.offload.tasks import TICK, Signal
 from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
 from frontend.sql.executor.state import size_of
+from frontend.sql.plan.logical import Scan
+from frontend.sql.plan.walk import find
 
 if TYPE_CHECKING:
     from frontend.services.plans.plan_cache import PlannedStatement
@@ -64,6 +67,7 @@ class Portal:
         at_end: A cursor that keeps no rows is positioned after the last row.
         hold: The cursor was declared WITH HOLD.
         held: The transaction that created the WITH HOLD cursor has committed.
+        is_pinned: A FOR loop is reading the portal, and will close it.
         level: The number of savepoints when the portal was opened.
         failed: The plan has raised an error.
         held_bytes: Estimated size of this portal's rows in memory.
@@ -98,6 +102,12 @@ class Portal:
     held_values: set[int] = field(default_factory=set)
     held_elsewhere: Callable[[], tuple[int, int]] = lambda: (0, 0)
     tag: str = ""
+    is_pinned: bool = False
+
+    @property
+    def is_running(self) -> bool:
+        """Check whether the plan is computing a row, so that the caller is one of the routines that it calls."""
+        return isinstance(self.iterator, GeneratorType) and self.iterator.gi_running
 
     @property
     def has_rows(self) -> bool:
@@ -135,6 +145,18 @@ class Portal:
             return rows
         self.rows = rows[count:]
         return rows[:count]
+
+    def keep(self, wanted: int) -> Generator[Signal, None, None]:
+        """Produce rows until the cursor has kept `wanted` of them, or all rows if `wanted` is 0."""
+        assert self.kept is not None
+        while self.has_rows or not self.exhausted:
+            missing = wanted - self.kept.total
+            if wanted and missing <= 0:
+                return
+            rows = yield from self.take_ready(max(missing, 0))
+            self.kept.extend(rows)
+            if rows and self.track_memory(rows):
+                yield from self.spill(self.kept)
 
     def _produce(self) -> Generator[Signal, None, None]:
         """Advance the plan by one batch."""
@@ -196,7 +218,7 @@ class Portal:
     def close(self) -> None:
         """Stop the plan and discard the buffered rows."""
         close = getattr(self.iterator, "close", None)
-        if close is not None:
+        if close is not None and not self.is_running:
             close()
         self.iterator = None
         self.rows = []
@@ -208,15 +230,24 @@ class Portal:
             self.state.cursor_view = self.state.reader = None
 
 
+def cursor_batches(planned: PlannedStatement, state: ExecutionState) -> Iterator[Any]:
+    """Start a query that reads `state.cursor_view`, and has the side effects of a row only when that is requested."""
+    if not planned.is_stepwise:
+        return iter(planned.steps(state))
+    tables = frozenset([*dict(planned.relations), *[scan.table.oid for scan in find(planned.bound.plan, Scan)]])
+    return state.context.routines.open_cursor(planned.for_cursor(state), state, tables)
+
+
 class Portals:
     """The portals and cursors of one session.
 
     Attributes:
         by_name: Portals by name; "" is the unnamed portal.
+        has_unfinished_hold: COMMIT may have to compute the remaining rows of a WITH HOLD cursor.
         of_others: Returns the `Portals` of the node's other sessions. Set when the session is constructed.
     """
 
-    __slots__ = ("_block", "_runner", "by_name", "of_others")
+    __slots__ = ("_block", "_runner", "by_name", "has_unfinished_hold", "of_others")
 
     of_others: Callable[[], Iterable[Portals]]
 
@@ -224,6 +255,7 @@ class Portals:
         self._block = block
         self._runner = runner
         self.by_name: dict[str, Portal] = {}
+        self.has_unfinished_hold = False
 
     def find(self, name: str) -> Portal:
         """Return the portal with this name. Raise 34000 if it does not exist."""
@@ -240,14 +272,17 @@ class Portals:
         portal.level = len(self._block.savepoints)
         self.by_name[portal.name] = portal
 
-    def start(self, portal: Portal, view: Reader | None = None) -> Generator[Signal, None, None]:
+    def start(
+        self, portal: Portal, view: Reader | None = None, *, completes: bool = False
+    ) -> Generator[Signal, None, None]:
         """Check privileges and start the plan of a portal or cursor, as an attempt of `Runner.execute`.
 
-        A plan that may write or lock rows runs to completion and buffers its rows, because it may have to be retried.
-        Any other does not see the writes of the statements that run between its fetches.
+        A plan that modifies data runs to completion and buffers its rows. A query does not see the writes of the
+        statements that run between its fetches.
 
         Args:
             view: What the plan reads, if not the transaction's current state.
+            completes: The caller will take all rows in this attempt.
         """
         planned = portal.planned
         assert planned is not None
@@ -256,9 +291,10 @@ class Portals:
         state = portal.state = self._runner.start(planned, portal.parameters)
         planned.check_privileges()
         portal.held_elsewhere = partial(self._held_by_others, portal)
-        state.cursor_view = view or (None if planned.writes else state.transaction.view())
-        portal.iterator = iter(planned.steps(state))
-        if planned.writes:
+        is_eager = planned.writes and (completes or not planned.is_stepwise)
+        state.cursor_view = view or (None if is_eager else state.transaction.view())
+        portal.iterator = iter(planned.steps(state)) if is_eager or completes else cursor_batches(planned, state)
+        if is_eager:
             rows = yield from portal.take(0)
             portal.close()
             portal.rows = rows
@@ -299,17 +335,24 @@ class Portals:
             portal.close()
 
     def close_all(self) -> None:
-        """Close all portals, for CLOSE ALL or at the end of the session."""
+        """Close all portals, for DISCARD ALL or at the end of the session."""
         for portal in self.by_name.values():
             portal.close()
         self.by_name.clear()
 
     # ── transaction events ────────────────────────────────────────────────────────────────────────────────────────────
 
+    def complete_holdable(self) -> Generator[Signal, None, None]:
+        """Compute the remaining rows of the WITH HOLD cursors before COMMIT. Raise the errors of their queries."""
+        self.has_unfinished_hold = False
+        for portal in list(self.by_name.values()):
+            if portal.hold and not portal.failed:
+                yield from portal.keep(0)
+
     def transaction_ended(self, committed: bool) -> None:
         """Close the transaction's portals, except WITH HOLD cursors whose creating transaction committed."""
         for name, portal in list(self.by_name.items()):
-            if portal.held or (portal.hold and committed):
+            if portal.held or (portal.hold and committed and not portal.failed):
                 portal.held = True
                 portal.level = 0
             else:

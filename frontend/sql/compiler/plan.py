@@ -25,13 +25,14 @@ from frontend.sql.compiler import (
     ordered_runs,
     ordering,
     relations,
+    row_locks,
     scans,
     set_operations,
     subquery_lookups,
     vector_search,
     windows,
 )
-from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
+from frontend.sql.compiler.codegen import Binding, Function, Module, Scope, row_code
 from frontend.sql.compiler.expressions import Expressions, is_hashable_comparison, is_none
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.compiler.pushdown import WEIGHT
@@ -107,6 +108,13 @@ def compile_plan(
     return CompiledPlan(
         inline, run_inline, run, statement.columns, compiler.module.source(), statement, compiler.instruments
     )
+
+
+def compile_cursor(statement: logical.BoundStatement, *, is_remote: bool) -> Callable[[ExecutionState], Iterator[Any]]:
+    """Compile a planned query like `CompiledPlan.run`, but so that no row is computed or locked before it is needed."""
+    compiler = PlanCompiler(Module(plain=False, is_remote=is_remote), False)
+    compiler.cursor_relations = statement.relations
+    return compiler.statement(statement)
 
 
 def _with_routines(run: Callable[[ExecutionState], Iterator[Any]], state: ExecutionState) -> Iterator[Any]:
@@ -262,6 +270,7 @@ Producer = Callable[[Pipeline, Any, Scope, Needed, Consume], None]
 PRODUCERS: dict[type, Producer] = {
     **scans.PRODUCERS,
     **relations.PRODUCERS,
+    **row_locks.PRODUCERS,
     **joins.PRODUCERS,
     **aggregates.PRODUCERS,
     **ordering.PRODUCERS,
@@ -287,6 +296,9 @@ _MODIFICATIONS = (logical.Insert, logical.Update, logical.Delete, logical.Merge)
 
 class PlanCompiler:
     """Compiler for one statement, shared by all functions of its generated module."""
+
+    cursor_relations: tuple[tuple[int, int], ...] | None = None
+    """In `compile_cursor`, the (OID, version) of the statement's relations."""
 
     def __init__(self, module: Module, instrument: bool) -> None:
         self.module = module
@@ -320,11 +332,13 @@ class PlanCompiler:
         self.writes_after_reading = ENABLED.single_row_changes and not self.calls_routines and _changes_one_row(plan)
 
         def consume(scope: Scope) -> None:
-            if statement.columns:
+            if self.cursor_relations is not None:
+                function.line(f"yield [{row_code(scope, ids)}]")
+            elif statement.columns:
                 function.line(f"push({self._row(scope, ids)})")
                 if function.kind == "rows":
                     _end_batch_after_large(function, statement.columns, scope)
-                    if is_volatile:
+                    if is_volatile:  # The portal of a very long statement does not use `compile_cursor`.
                         function.line("if state.cursor_view and out: yield out; out = []; push = out.append")
             elif isinstance(plan, _MODIFICATIONS):
                 function.line("pass")

@@ -1,6 +1,4 @@
-"""Code generation for filters, projections, row locks, and relations that are not stored tables (VALUES, functions,
-WITH).
-"""
+"""Code generation for filters, projections, and relations that are not stored tables (VALUES, functions, WITH)."""
 
 from __future__ import annotations
 
@@ -29,17 +27,9 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import ColumnarScan, OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
-from frontend.transaction import locks
 from frontend.types import oids
 from frontend.types.collators import equality_key
 from storage.encoding.records import record_class_for
-
-_ROW_LOCKS = {
-    "key share": locks.KEY_SHARE,
-    "share": locks.SHARE,
-    "no key update": locks.NO_KEY_UPDATE,
-    "update": locks.UPDATE,
-}
 
 VALUES_CODE_MAX = 20  # Longer VALUES lists are built with one statement per row instead of one list expression.
 
@@ -471,27 +461,6 @@ def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed
         pipe.consume_batches(batches, row, lambda: consume(found))
 
 
-def produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Emit FOR UPDATE or another locking clause: lock each row, and drop rows skipped by SKIP LOCKED."""
-    function = pipe.function
-
-    def lock(inner: Scope) -> None:
-        locked: list[str] = []
-        for target in node.targets:
-            binding = inner[target.id]
-            call = (
-                f"{function.need('transaction')}.lock_row({binding.code}, {_ROW_LOCKS[target.strength]}, "
-                f"{target.wait!r}, {target.relation!r})"
-            )
-            locked.append(f"({binding.code} is None or {call})" if binding.nullable else call)
-        with function.block(f"if {' and '.join(locked)}:"):
-            consume(inner)
-
-    if pipe.row_goal is not None and any(target.wait == "skip locked" for target in node.targets):
-        pipe.row_goal = SOME
-    pipe.produce(node.input, scope, needed | {target.id for target in node.targets}, lock)
-
-
 PRODUCERS: dict[type, Any] = {
     logical.Filter: produce_filter,
     logical.Concealed: produce_concealed,
@@ -505,5 +474,4 @@ PRODUCERS: dict[type, Any] = {
     logical.ProjectSet: produce_project_set,
     logical.With: produce_with,
     logical.CteScan: produce_cte_scan,
-    logical.LockRows: produce_lock_rows,
 }

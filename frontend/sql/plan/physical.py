@@ -76,6 +76,7 @@ class AccessPath:
         prefix: The constant prefix of a LIKE 'abc%' condition on the key column after `equals`.
         reverse: True for a backward scan.
         conditions: The conditions that the path implies, for EXPLAIN.
+        answered: If a locking clause needs the scan's keys, the conditions that no filter tests because of this path.
         unique: True if each combination of values matches at most one row.
         rows: Estimated number of rows.
         lookups: Estimated number of values to look up.
@@ -98,6 +99,7 @@ class AccessPath:
     prefix: str | None = None
     reverse: bool = False
     conditions: tuple[Expression, ...] = field(default=(), metadata=NOT_EVALUATED)
+    answered: tuple[Expression, ...] = field(default=(), metadata=NOT_EVALUATED)
     unique: bool = False
     rows: float = 1.0
     lookups: float = 1.0

@@ -380,6 +380,8 @@ class Planner(JoinPlanner):
     ) -> logical.Plan:
         done = {*map(id, answered)}
         rest = [condition for condition in conditions if id(condition) not in done]
+        if logical.ROW_KEY in scan.attributes and logical.WHOLE_ROW not in scan.attributes:
+            path = replace(path, answered=self.expressions(tuple(answered)))
         found = replace(scan, path=self.expressions(path), repeated=self._repeated(scan))
         return self._guarded(found, conditions, path.conditions, rest)
 

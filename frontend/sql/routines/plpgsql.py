@@ -35,7 +35,7 @@ from frontend.sql.parser.ast import plpgsql as tree
 from frontend.sql.parser.plpgsql import STACKED_ITEMS, parse_body
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, row_variables, sites, statements
-from frontend.sql.routines.results import ALL
+from frontend.sql.routines.results import ALL, ON_DEMAND
 from frontend.sql.routines.stack import PLACES
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
@@ -483,14 +483,15 @@ class _Compiler:
             for parameter, sql in source.arguments:
                 self.assign(tree.Target(parameter), sql)
             source = source.source
-        result, record = self.result(source, ALL)[0], self.module.fresh("record")
-        self.line(f"{record} = {self.call(statements.record_class_of, result)}")
-        with self.function.block(f"if not {result}.processed:"):
-            self.store_row(node.targets, self.call(statements.first_row, result))
-        with self.loop(node, f"for row in {result}.rows:", f"{result}.processed > 0; {result} = None"):
-            self.line("session.tick()")
+        result, record, found = self.result(source, ON_DEMAND)[0], self.module.fresh("record"), self.module.fresh("any")
+        self.line(f"{record} = {self.call(statements.record_class_of, result)}; {found} = False")
+        rows = f"{result}.fetch({source is node.source}) if {result}.fetch else {result}.rows"
+        with self.loop(node, f"for row in {rows}:", f"{found}; {result} = None"):
+            self.line(f"session.tick(); {found} = True")
             self.store_row(node.targets, f"{record}(row)")
             self.statements(node.body)
+        with self.function.block(f"if not {found}:"):
+            self.store_row(node.targets, f"{record}((None,) * len({record}.types))")
 
     def foreach(self, node: tree.Foreach) -> None:
         parts, type_oid = self.module.fresh("parts"), self.module.fresh("type")

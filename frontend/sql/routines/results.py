@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from storage.encoding.records import Record
 
 ALL = -1
 """In place of a number of rows to keep."""
+
+ON_DEMAND = -2
+"""Like `ALL`, except that a query with side effects computes its rows through `Result.fetch`."""
 
 
 class Result(NamedTuple):
@@ -17,8 +21,11 @@ class Result(NamedTuple):
         rows: The rows that were to be kept. They may have spilled to disk.
         processed: The number of rows returned or written. For CALL, the OID of the procedure.
         record: The class whose fields are the result columns, or None if the statement has no result.
+        fetch: In place of `rows` and `processed`, a function that iterates over the rows, given whether it may compute
+            some ahead. Dropping the iterator ends the query.
     """
 
     rows: list[Any]
     processed: int
     record: type[Record] | None
+    fetch: Callable[[bool], Iterator[Any]] | None = None

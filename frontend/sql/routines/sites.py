@@ -366,7 +366,7 @@ class Evaluation(Conversion):
         function = self.compiled.get(key) or self._prepare(session, values, key)
         if function is not self._query:
             return function(context, *values)
-        rows, _, record = self._query.run(session, values)
+        rows, _, record, _ = self._query.run(session, values)
         assert record is not None
         if len(record.types) != 1:
             raise SqlError("42601", f"query returned {len(record.types)} columns", context=f"query: {self._query.text}")

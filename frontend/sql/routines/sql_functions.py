@@ -174,7 +174,7 @@ class _SqlFunction:
             result = query.run(session, arguments)
         if self._result == oids.VOID:
             return [] if self._returns_set else None
-        rows, _, record = result
+        rows, _, record, _ = result
         if record is None:
             raise _mismatch(
                 self._value.new_query(context, self._value.binder_variables(None)), self._result, _NO_RESULT

@@ -22,7 +22,7 @@ from frontend.sql.parser.nonstandard_strings import require_standard
 from frontend.sql.parser.plpgsql import SQLSTATE, sqlstates_of
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
-from frontend.sql.routines.results import Result
+from frontend.sql.routines.results import ON_DEMAND, Result
 from frontend.sql.routines.sites import Session, Values
 from frontend.sql.routines.stack import add_stack
 from frontend.types import oids
@@ -271,6 +271,8 @@ class Dynamic:
         except SqlError as error:
             error.internal_query, error.internal_position, error.position = text, error.position, None
             raise
+        if self._rows_max == ON_DEMAND and len(statements) > 1:
+            raise SqlError("42P11", "cannot open multi-query plan as cursor")
         found = [
             sites.Query(layout, tree.Sql(parsed.statement, text, namespace), self._rows_max, variables)
             for parsed in statements

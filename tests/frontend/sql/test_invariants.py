@@ -12,6 +12,7 @@ from dataclasses import replace
 
 import pytest
 
+from frontend.sql.compiler.row_locks import LockedRow
 from frontend.sql.plan import logical, physical, walk
 from frontend.sql.plan.nodes import NODE_CLASSES
 from frontend.sql.plan.vector_search import VectorScan
@@ -39,8 +40,8 @@ def test_every_field_that_can_hold_a_node_is_traversed() -> None:
     describing: set[tuple[type, str]] = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
     describing |= {(logical.Append, "sorted_by"), (physical.ColumnarScan, "plan")}
     describing |= {(VectorScan, "distance"), (physical.DistanceOrder, "key"), (physical.DistanceOrder, "distance")}
-    compiled_separately = logical.WriteTarget, "triggers"
-    assert skipped == {(logical.Constant, "value"), compiled_separately, *describing}
+    compiled_separately = (logical.WriteTarget, "triggers"), (physical.AccessPath, "answered"), (LockedRow, "scan")
+    assert skipped == {(logical.Constant, "value"), *compiled_separately, *describing}
 
 
 def test_a_copy_of_a_node_does_not_inherit_its_summary() -> None:

@@ -1,0 +1,101 @@
+"""The row locks of a cursor, which are taken as its rows are fetched.
+
+A cursor cannot start over like a statement, because the client has its earlier rows. Each row is therefore locked by a
+statement of its own. If the row has changed since the cursor's snapshot, the query is evaluated again for its newest
+version alone, as by PostgreSQL's EvalPlanQual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from copy import copy
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from frontend.sql.executor.state import Batch, ExecutionState
+from frontend.transaction.lock_requests import confirm_locks
+from frontend.transaction.locks import concurrent_update
+from frontend.transaction.transaction import Transaction
+from frontend.transaction.visibility import Reader, StatementView
+from storage.catalog.catalog import Catalog
+
+Keys = tuple[bytes | None, ...]
+Recheck = Callable[[ExecutionState, Keys], Iterator[Any]]
+"""A generated function that yields the batches of a locking clause's input for the rows with these keys."""
+
+
+@dataclass(frozen=True, slots=True)
+class CursorLocks:
+    """A locking clause. Each of its input rows begins with the keys to lock.
+
+    Attributes:
+        requests: For each key, the other arguments of `Transaction.lock_row`.
+        relations: (OID, version) of the statement's relations.
+    """
+
+    requests: tuple[tuple[int, str, str], ...]
+    relations: tuple[tuple[int, int], ...]
+
+    def batches(self, state: ExecutionState, source: Iterator[Any], recheck: Recheck) -> Iterator[Any]:
+        """Yield the rows of `source` that could be locked, locking each only when it is requested."""
+        view, transaction = state.reader, state.transaction
+        assert isinstance(view, StatementView)
+        skips = any(wait == "skip locked" for _, wait, _ in self.requests)
+        rechecked: set[Keys] = set()  # A join can repeat a row, and a recheck returns all repetitions.
+        for batch in source:
+            for row in batch if isinstance(batch, list) else ():
+                keys = row[: len(self.requests)]
+                present = [key for key in keys if key is not None]
+                if keys in rechecked or any(map(view.is_outdated, present)):
+                    continue  # As in PostgreSQL, a row is left out if this transaction has changed it meanwhile.
+                if (
+                    skips
+                    and _has_changed(view, transaction, present)
+                    and not (yield from self._newest(state, keys, recheck))
+                ):
+                    continue  # Locking a job that another worker has finished would make an enclosing statement retry.
+                if not state.context.routines.cursor_step(partial(self._lock, state, keys)):
+                    yield []
+                elif _has_changed(view, transaction, present):
+                    rechecked.add(keys)
+                    yield (yield from self._newest(state, keys, recheck))
+                else:
+                    yield [row]
+            yield [] if isinstance(batch, list) else batch
+
+    def _lock(self, state: ExecutionState, keys: Keys) -> bool:
+        transaction = state.transaction
+        require_versions(transaction, state.context.catalog, self.relations)
+        transaction.depend(self.relations)
+        pairs = zip(keys, self.requests, strict=True)
+        is_locked = all(key is None or transaction.lock_row(key, *request) for key, request in pairs)
+        confirm_locks(transaction)
+        return is_locked
+
+    def _newest(self, state: ExecutionState, keys: Keys, recheck: Recheck) -> Generator[Any, None, Batch]:
+        """Return the input rows for `keys` at the transaction's current snapshot."""
+        require_versions(state.transaction, state.context.catalog, self.relations)
+        newer, rows = copy(state), []
+        newer.reader, newer.frame = state.transaction.view(), state.frame.copy()
+        for batch in recheck(newer, keys):
+            if isinstance(batch, list):
+                rows += batch
+            yield [] if isinstance(batch, list) else batch
+        return rows
+
+
+def _has_changed(view: Reader, transaction: Transaction, keys: list[bytes]) -> bool:
+    return transaction.snapshot > view.snapshot and view.store.changed(keys, view.snapshot, transaction.snapshot)
+
+
+def stored_row(reader: Reader, prefix: bytes, key: bytes | None) -> list[tuple[bytes, bytes]]:
+    """Return the (key, stored row) pair for `key` in a list, which is empty unless the table with `prefix` has it."""
+    return [(key, row)] if key is not None and key.startswith(prefix) and (row := reader.get(key)) else []
+
+
+def require_versions(transaction: Transaction, catalog: Catalog, relations: Iterable[tuple[int, int]]) -> None:
+    """Raise 40001 if a plan's (OID, version) pairs do not describe the rows of `catalog`, because of concurrent DDL."""
+    for oid, version in relations:
+        if getattr(catalog.objects.get(oid), "version", None) != version and oid not in transaction.catalog_changes:
+            raise concurrent_update("A relation has been altered since the cursor was opened.")

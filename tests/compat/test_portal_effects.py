@@ -1,0 +1,83 @@
+"""A portal that is executed with a row limit locks and changes only the rows that it returns.
+
+Method: run asyncpg's cursors, which are named portals, on both servers. `sql/cursor_effects.sql` and
+`interleavings.txt` cover the cursors of SQL and PL/pgSQL.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import asyncpg
+
+from tests.compat.random_security.sessions import Pair, Session
+from tests.oracle import Oracle
+from tests.server import Server
+
+SETUP = """CREATE TABLE jobs (id int PRIMARY KEY, n int DEFAULT 0); INSERT INTO jobs SELECT generate_series(1, 5);
+CREATE FUNCTION take(int) RETURNS int LANGUAGE sql AS 'UPDATE jobs SET n = n + 1 WHERE id = $1 RETURNING id'"""
+
+
+async def _fetch_some(other: Session) -> None:
+    info = other.connection.info
+    connection = await asyncpg.connect(host=info.host, port=info.port, user=info.user, database=info.dbname)
+    try:
+        for query in ("SELECT id FROM jobs ORDER BY id FOR UPDATE", "SELECT take(id) FROM jobs ORDER BY id"):
+            async with connection.transaction():
+                portal = await connection.cursor(query)
+                for number in (1, 2):
+                    assert tuple(await portal.fetchrow()) == (number,)
+                    free = other.values("SELECT id FROM jobs ORDER BY id DESC LIMIT 3 FOR UPDATE SKIP LOCKED")
+                    assert free == ["5", "4", "3"]
+        assert await connection.fetchval(query) == 1
+        async with connection.transaction():
+            assert await connection.fetchval(query) == 1
+            await connection.execute("ALTER TABLE jobs ADD note text")
+    finally:
+        await connection.close()
+
+
+def test_a_suspended_portal(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        both = pair.connect()
+        both.require(SETUP)
+        for session in both:
+            asyncio.run(_fetch_some(session))
+            assert session.values("SELECT n FROM jobs ORDER BY id") == ["3", "1", "0", "0", "0"]
+
+
+def test_a_stable_function_does_not_search_an_index_that_is_newer_than_its_cursor(
+    boreal: Server, oracle: Oracle
+) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        reader, other = pair.connect(), pair.connect()
+        other.require("""CREATE TABLE t AS SELECT generate_series(1, 2000) a; ANALYZE t;
+            CREATE FUNCTION f() RETURNS bigint STABLE LANGUAGE plpgsql
+            AS 'BEGIN RETURN count(*) FROM t WHERE a = 1; END'""")
+        reader.require("BEGIN; DECLARE c CURSOR FOR SELECT f()")
+        other.require("CREATE INDEX ON t (a)")
+        seen, right = reader.run("FETCH c")
+        assert seen == right or seen.sqlstate == "40001"
+
+
+def test_a_definer_leaves_no_query_for_its_caller_to_run_at_commit(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin = pair.connect()
+        admin.require("""CREATE FUNCTION who() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN current_user; END';
+            CREATE FUNCTION opens() RETURNS void SECURITY DEFINER LANGUAGE sql
+            AS 'DECLARE c CURSOR WITH HOLD FOR SELECT who()'; ALTER FUNCTION opens OWNER TO sec_reader""")
+        admin.require("BEGIN; SELECT opens(); COMMIT")
+        assert admin.boreal.values("FETCH c") == ["sec_reader"]
+
+
+def test_concurrent_locking_loops_lose_no_update(boreal: Server, oracle: Oracle) -> None:
+    body = """$$DECLARE r record; BEGIN FOR r IN SELECT * FROM jobs ORDER BY id FOR UPDATE LOOP
+        PERFORM pg_sleep(0.001); UPDATE jobs SET n = r.n + 1 WHERE id = r.id; END LOOP; END$$"""
+    statements = [f"DO {body}", "SELECT add_one()"] * 5
+    with Pair(boreal.dsn, oracle.dsn) as pair, ThreadPoolExecutor(3) as pool:
+        pair.connect().require(f"{SETUP}; CREATE FUNCTION add_one() RETURNS void LANGUAGE plpgsql AS {body}")
+        sessions = [pair.connect().boreal for _ in range(3)]
+        for errors in pool.map(lambda session: {session.run(sql).error for sql in statements}, sessions):
+            assert errors == {None}
+        assert sessions[0].values("SELECT n FROM jobs") == ["30"] * 5
