@@ -355,7 +355,24 @@ class SelectBody(Body):
         if all(_is_repeatable(key.expression) for key in keys):
             plan = logical.Sort(columns=plan.columns, input=plan, keys=keys)
             return self._limited_output(plan)
+        late = [each.expression for each in self.targets if is_volatile(each.expression)]
+        if late:
+            if is_volatile(keys):
+                self.query.binding.compare_as_written(keys)
+            return self._limited_output(self._sorted_by_columns(plan, keys))
         return self._with_extra_keys(plan, [item.key for item in self.order_by], None)
+
+    def _sorted_by_columns(self, plan: logical.Plan, keys: Sequence[logical.SortKey]) -> logical.Plan:
+        """Compute each sort key once, also for the targets that repeat it, and leave the other targets for later."""
+        values = [key.expression for key in keys]
+        added = [self.query.new_column("sort_key", value) for value in values]
+        for target in self.targets:
+            if target.expression in values:
+                target.expression = reference(added[values.index(target.expression)])
+        columns = (*plan.columns, *added)
+        plan = logical.Project(columns=columns, input=plan, expressions=(*map(reference, plan.columns), *values))
+        keys = [replace(key, expression=reference(column)) for key, column in zip(keys, added, strict=True)]
+        return logical.Sort(columns=columns, input=plan, keys=tuple(keys))
 
     def _grouping_keys(self, values: Sequence[logical.Expression]) -> tuple[logical.Expression, ...]:
         return tuple([grouping_key(self.query.binding, value) for value in values])

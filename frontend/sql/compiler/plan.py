@@ -297,6 +297,8 @@ _MODIFICATIONS = (logical.Insert, logical.Update, logical.Delete, logical.Merge)
 class PlanCompiler:
     """Compiler for one statement, shared by all functions of its generated module."""
 
+    volatile_count = 0
+    """The number of volatile calls in the statement's plan."""
     cursor_relations: tuple[tuple[int, int], ...] | None = None
     """In `compile_cursor`, the (OID, version) of the statement's relations."""
 
@@ -326,7 +328,8 @@ class PlanCompiler:
         pipe = Pipeline(self, function)
         ids = [column.id for column in statement.columns]
         is_volatile = walk.is_volatile(plan)
-        self.changes_settings = is_volatile and walk.changes_settings(plan)
+        if is_volatile:
+            self.changes_settings, self.volatile_count = walk.changes_settings(plan), walk.count_volatile_calls(plan)
         self.calls_routines, self.hides_rows = statement.calls_routines, statement.hides_rows
         self.modifies_once = len(walk.find(plan, _MODIFICATIONS)) <= 1
         self.writes_after_reading = ENABLED.single_row_changes and not self.calls_routines and _changes_one_row(plan)

@@ -123,18 +123,10 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
     if len(node.rows) == 1:
         consume(scope | {column.id: pipe.stored(node.rows[0][place], scope) for place, column in wanted})
         return
-    row = module.fresh("r")
-    if pipe.plans.calls_routines and walk.is_volatile(node):  # A routine sees what was done with the earlier rows.
-
-        def push_each(lazy: Pipeline, inner: Scope) -> None:
-            for line in node.rows:
-                lazy.function.push(lazy.expressions.tuple_of([line[place] for place, _ in wanted], inner))
-
-        columns = row_bindings(row, [column.id for _, column in wanted])
-        pipe.consume_batches(
-            pipe.rows_function("values", node, scope, push_each), row, lambda: consume(scope | columns)
-        )
+    if walk.is_volatile(node) and _shows_early_calls(pipe, node):
+        _produce_one_by_one(pipe, node, scope, wanted, consume)
         return
+    row = module.fresh("r")
     nullable = [False] * len(wanted)
     if all(isinstance(item, logical.Constant) for line in node.rows for item in line):
         rows = [tuple([line[place].value for place, _ in wanted]) for line in node.rows]  # type: ignore[attr-defined]
@@ -153,6 +145,38 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
             function.line(f"{listed}.append({code})")
     with function.loop(row, listed):
         consume(scope | pipe.unpack(row, {column.id: (at, nullable[at]) for at, (_, column) in enumerate(wanted)}))
+
+
+def _shows_early_calls(pipe: Pipeline, node: logical.Values) -> bool:
+    """Check whether a result could show that the volatile calls of all rows were made before the first row was used."""
+    plans = pipe.plans
+    may_stop = pipe.function.may_stop or pipe.function.has_effects or plans.cursor_relations is not None
+    return (
+        may_stop
+        or plans.calls_routines
+        or plans.changes_settings
+        or plans.volatile_count > walk.count_volatile_calls(node)
+    )
+
+
+def _produce_one_by_one(
+    pipe: Pipeline, node: logical.Values, scope: Scope, wanted: list[tuple[int, logical.Column]], consume: Consume
+) -> None:
+    """Emit a loop that computes each row of VALUES after the previous one has been consumed."""
+    lines, row = [[line[place] for place, _ in wanted] for line in node.rows], pipe.module.fresh("r")
+    found = scope | row_bindings(row, [column.id for _, column in wanted])
+    if pipe.function.kind == "plain":
+        rows = ", ".join([f"lambda: {pipe.expressions.tuple_of(line, scope)}" for line in lines])
+        with pipe.function.block(f"for {row} in ({rows},):"):
+            pipe.function.line(f"{row} = {row}()")
+            consume(found)
+        return
+
+    def push_each(lazy: Pipeline, inner: Scope) -> None:
+        for line in lines:
+            lazy.function.push(lazy.expressions.tuple_of(line, inner))
+
+    pipe.consume_batches(pipe.rows_function("values", node, scope, push_each), row, lambda: consume(found))
 
 
 def _produce_repeated(

@@ -361,6 +361,11 @@ def is_volatile(node: object) -> bool:
     return (getattr(node, "summary", None) or _summarize(node)).is_volatile
 
 
+def count_volatile_calls(node: object) -> int:
+    """Return the number of places in the tree that call a volatile function."""
+    return [*map(_volatility, find(node, _CALLS))].count("v")
+
+
 def changes_settings(node: object) -> bool:
     """Check whether the tree calls set_config or a volatile routine, which can change what stable functions return."""
     return any(
