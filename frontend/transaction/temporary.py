@@ -22,11 +22,12 @@ import msgspec
 from frontend.errors import SqlError
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import CatalogObject, Index, Sequence, Table, TableAttachment, View, is_temporary
+from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.write_spill import SpilledWrites, in_memory
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from frontend.transaction.transaction import Transaction
     from frontend.transaction.write_buffer import Write
@@ -98,9 +99,11 @@ class TemporaryObjects:
 
     Args:
         store: The node-wide store that holds the temporary rows of all sessions.
+        refreshed: Adapts a table to a catalog's composite types. Another session's ALTER TYPE cannot do that.
     """
 
-    def __init__(self, store: TemporaryStore) -> None:
+    def __init__(self, store: TemporaryStore, refreshed: Callable[[Catalog, Table], Table]) -> None:
+        self._refreshed = refreshed
         self.store = store
         self._objects: Objects = {}
         self._shared: Catalog | None = None
@@ -110,9 +113,17 @@ class TemporaryObjects:
         self._has_definitions = False  # Whether it changed temporary definitions
         self._is_larger = False  # Whether a table may have grown enough to invalidate cached plans
 
+    @property
+    def tables(self) -> list[Table]:
+        """Return the session's committed temporary tables."""
+        return [item for item in self._objects.values() if isinstance(item, Table)]
+
     def overlay_cached(self, shared: Catalog) -> Catalog:
         """Return the newest shared catalog with the session's objects added. The result is cached for `shared`."""
         if self._merged is None or self._shared is not shared:
+            for table in self.tables:
+                if any(is_user_type(column.type) for column in table.columns):
+                    self._objects[table.oid] = self._refreshed(shared, table)
             self._shared, self._merged = shared, self.overlay(shared)
         return self._merged
 

@@ -18,6 +18,7 @@ from frontend.modules import import_all
 from frontend.offload.tasks import TICK, Signal, is_sleep
 from frontend.services.index_derivation import derive_index
 from frontend.session.commands.transactions import require_outside_block
+from frontend.session.state.client import clients_of
 from frontend.session.state.table_locks import checks_of, take_locks
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
@@ -88,6 +89,12 @@ class SessionEnvironment:
         """Lock relations until the transaction ends, or raise `LockConflict`."""
         block = self._client.block
         checks_of(block).add_locks(self.transaction, take_locks(block, relations, mode, is_ddl=True))
+
+    def types_in_other_sessions(self) -> list[int]:
+        """Return the OIDs of the column types in the temporary tables of this node's other sessions."""
+        others = [each.block.temporary for each in clients_of(self._client.services) if each is not self._client]
+        tables = [table for objects in others if objects is not None for table in objects.tables]
+        return [column.type for table in tables for column in table.columns if not column.dropped]
 
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction."""

@@ -21,6 +21,7 @@ from frontend.errors import SqlError
 from frontend.session.state.clock import postgres_now
 from frontend.settings.read_only import refused
 from frontend.settings.settings import COMMIT_FAILURE_SHARE
+from frontend.sql.ddl.stored.attributes import with_current_fields
 from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.lock_requests import lock_for_commit
@@ -134,7 +135,7 @@ class SessionCommit:
         if block.temporary is None:
             if catalog.temporary_schema is None:
                 return
-            block.temporary = TemporaryObjects(self._services.temporary)
+            block.temporary = TemporaryObjects(self._services.temporary, with_current_fields)
             block.read_from(self._services.temporary)
         block.temporary.take(transaction, catalog)
 

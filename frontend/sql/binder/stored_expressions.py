@@ -14,7 +14,7 @@ from typing import Literal
 from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.sql.binder.coercion import coerce_to, to_boolean, unknown_to_text
+from frontend.sql.binder.coercion import coerce, coerce_to, to_boolean, unknown_to_text
 from frontend.sql.binder.collations import Derived, derive
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import NamespaceItem, RowSource, ScopeColumn
@@ -23,12 +23,12 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations
-from frontend.sql.plan.walk import walk
+from frontend.sql.plan.walk import references, walk
 from frontend.types import oids
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES
 from frontend.types.registry import is_array, is_known_type
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Column, Table
+from storage.catalog.objects import Column, Table, is_temporary
 
 ExpressionKind = Literal[
     "DEFAULT", "CHECK", "GENERATED AS", "index expression", "index predicate", "USING", "PUBLICATION WHERE"
@@ -119,6 +119,14 @@ def assign(
     what: Literal["expression", "default", "generation"] = "expression",
 ) -> logical.Expression:
     """Convert a value to a column's type and typmod. Raise 42804 if there is no assignment cast."""
+    if (
+        type_oid >= oids.FIRST_USER_OID
+        and value.type == type_oid
+        and any(is_temporary(each.relation.oid) for each in binding.required_privileges())
+        and references(value)
+    ):
+        # Another node may have added a constraint to the domain, without checking this session's temporary tables.
+        value = coerce(binding, value, binding.types.plain(type_oid), "i")
     result = coerce_to(binding, value, type_oid, typmod, "a")
     if result is None:
         types = binding.types

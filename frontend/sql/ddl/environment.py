@@ -119,6 +119,9 @@ class DdlEnvironment(Protocol):
             LockConflict: The statement must start over, so it should lock all tables before it scans the first.
         """
 
+    def types_in_other_sessions(self) -> list[int]:
+        """Return the OIDs of the column types in the temporary tables of this node's other sessions."""
+
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction, for firing triggers."""
 

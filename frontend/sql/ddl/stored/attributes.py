@@ -12,6 +12,7 @@ from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
+    from storage.catalog.catalog import Catalog
 
 
 WithColumns = TypeVar("WithColumns", bound=Table | View)
@@ -49,12 +50,16 @@ def refresh_column_fields(environment: DdlEnvironment) -> None:
                 if attributes != item.attributes:
                     draft.put(msgspec.structs.replace(item, attributes=attributes))
                     changed = True
-    types = Types(draft.catalog)
     for table in draft.catalog.all_of(Table):
         if any(is_user_type(column.type) for column in table.columns):
-            pairs = zip(table.columns, _with_fields(types, table.columns), strict=True)
-            columns = tuple([new if _keeps_types(old.fields, new.fields) else old for old, new in pairs])
-            draft.put(msgspec.structs.replace(table, columns=columns))
+            draft.put(with_current_fields(draft.catalog, table))
+
+
+def with_current_fields(catalog: Catalog, table: Table) -> Table:
+    """Return the table with the `Column.fields` of the catalog's composite types, where they can decode its rows."""
+    pairs = zip(table.columns, _with_fields(Types(catalog), table.columns), strict=True)
+    columns = tuple([new if _keeps_types(old.fields, new.fields) else old for old, new in pairs])
+    return table if columns == table.columns else msgspec.structs.replace(table, columns=columns)
 
 
 def _keeps_types(old: tuple[Field, ...], new: tuple[Field, ...]) -> bool:

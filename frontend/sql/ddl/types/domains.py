@@ -218,6 +218,8 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
 
 def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | None) -> Work:
     """Raise 23514 if a stored value violates `check`. If `check` is None, raise 23502 if a stored value is NULL."""
+    if domain.oid in types_in(environment.draft.catalog, environment.types_in_other_sessions()):
+        raise SqlError("0A000", "cannot access temporary tables of other sessions")
     test = check and constraint_test(domain, check, environment.context)
     columns = list(_columns_of(environment, domain))
     environment.lock_tables([table for table, _ in columns], DDL_SHARE)
