@@ -10,6 +10,7 @@ from msgspec import Struct
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
     from frontend.evaluation.trigger_data import Row, TriggerData
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Table, View
 
 ResultColumn = tuple[str, int, int]
@@ -91,6 +92,9 @@ class Routines(Protocol):
 
         Until the iterator ends or is closed, this session cannot alter the tables with the OIDs `tables`.
         """
+
+    def cursor_catalog(self, state: Any) -> Catalog:
+        """Return the catalog with which `open_cursor` has started this execution."""
 
     def cursor_step(self, attempt: Callable[[], Any]) -> Any:
         """Return `attempt()`, which waits for locks and is retried by itself, unless a function is fetching the row."""

@@ -47,7 +47,7 @@ from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.collations import field_collations
 from frontend.sql.ddl.routines.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
-from frontend.sql.executor.cursor_locks import require_versions
+from frontend.sql.executor.cursor_locks import require_readable
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
@@ -360,6 +360,10 @@ class SessionRoutines:
                 finally:
                     self._is_fetching = False
 
+    def cursor_catalog(self, state: Any) -> Catalog:
+        assert self._cursor_catalogs is not None
+        return self._cursor_catalogs[state.cursor_view]
+
     def cursor_step(self, attempt: Callable[[], Value]) -> Value:
         self._is_fetching = False
         try:
@@ -371,7 +375,9 @@ class SessionRoutines:
     def _require_readable(self, view: Reader, planned: PlannedStatement) -> None:
         """Raise 40001 if a plan needs a newer schema than the rows of `view` have."""
         if self._cursor_catalogs and (catalog := self._cursor_catalogs.get(view)) is not None:
-            require_versions(self._block.current(), catalog, planned.relations)
+            require_readable(
+                self._block.current(), dict(planned.relations), planned_for=self.context.catalog, rows_of=catalog
+            )
 
     def _open_loop(self, planned: PlannedStatement, state: ExecutionState) -> Callable[[bool], Iterator[Any]]:
         """Start the query of a FOR loop as a cursor, and return its `Result.fetch`."""

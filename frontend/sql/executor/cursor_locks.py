@@ -19,6 +19,7 @@ from frontend.transaction.locks import concurrent_update
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.visibility import Reader, StatementView
 from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Index, Table
 
 Keys = tuple[bytes | None, ...]
 Recheck = Callable[[ExecutionState, Keys], Iterator[Any]]
@@ -66,16 +67,20 @@ class CursorLocks:
 
     def _lock(self, state: ExecutionState, keys: Keys) -> bool:
         transaction = state.transaction
-        require_versions(transaction, state.context.catalog, self.relations)
+        self._require_readable(state)
         transaction.depend(self.relations)
         pairs = zip(keys, self.requests, strict=True)
         is_locked = all(key is None or transaction.lock_row(key, *request) for key, request in pairs)
         confirm_locks(transaction)
         return is_locked
 
+    def _require_readable(self, state: ExecutionState) -> None:
+        opened = state.context.routines.cursor_catalog(state)
+        require_readable(state.transaction, dict(self.relations), planned_for=opened, rows_of=state.context.catalog)
+
     def _newest(self, state: ExecutionState, keys: Keys, recheck: Recheck) -> Generator[Any, None, Batch]:
         """Return the input rows for `keys` at the transaction's current snapshot."""
-        require_versions(state.transaction, state.context.catalog, self.relations)
+        self._require_readable(state)
         newer, rows = copy(state), []
         newer.reader, newer.frame = state.transaction.view(), state.frame.copy()
         for batch in recheck(newer, keys):
@@ -94,8 +99,16 @@ def stored_row(reader: Reader, prefix: bytes, key: bytes | None) -> list[tuple[b
     return [(key, row)] if key is not None and key.startswith(prefix) and (row := reader.get(key)) else []
 
 
-def require_versions(transaction: Transaction, catalog: Catalog, relations: Iterable[tuple[int, int]]) -> None:
-    """Raise 40001 if a plan's (OID, version) pairs do not describe the rows of `catalog`, because of concurrent DDL."""
-    for oid, version in relations:
-        if getattr(catalog.objects.get(oid), "version", None) != version and oid not in transaction.catalog_changes:
-            raise concurrent_update("A relation has been altered since the cursor was opened.")
+def require_readable(transaction: Transaction, oids: Iterable[int], *, planned_for: Catalog, rows_of: Catalog) -> None:
+    """Raise 40001 if concurrent DDL keeps a plan from reading these relations at the snapshot of another catalog."""
+    for oid in oids if planned_for is not rows_of else ():
+        if oid not in transaction.catalog_changes and not _key_spaces(planned_for, oid) <= _key_spaces(rows_of, oid):
+            raise concurrent_update("A table has been created, rewritten or indexed since the cursor was opened.")
+
+
+def _key_spaces(catalog: Catalog, oid: int) -> set[tuple[int, int]]:
+    """Return the (storage ID, index ID) of a table's rows and complete indexes. Other objects have none."""
+    if not isinstance(table := catalog.objects.get(oid), Table):
+        return set()
+    indexes = [each for each in map(catalog.objects.get, table.indexes) if isinstance(each, Index) and each.valid]
+    return {(table.storage, 0), *[(table.storage, index.index_id) for index in indexes]}
