@@ -54,6 +54,9 @@ FIRST_TABLE = (1000).to_bytes(RELATION_BYTES)
 transactions are checked per key in them.
 """
 
+JOURNAL_ONLY = (4).to_bytes(RELATION_BYTES) + (2).to_bytes(2)
+"""The prefix of UNCHECKED writes that only change streams read. No storage view stores them."""
+
 
 class WriteKind(enum.IntEnum):
     """The type of a write, which determines its conflict check (architecture §3). Hot paths pass plain ints."""

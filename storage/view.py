@@ -43,7 +43,7 @@ import msgspec
 from rocksdict import Cache, WriteBatch
 
 from journal.errors import CorruptData
-from journal.event import Event, Write
+from journal.event import JOURNAL_ONLY, Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
@@ -72,6 +72,7 @@ _WAITING_WRITES = 256  # about a millisecond of work; each batch also writes two
 _WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without delay
 _KEYS_PER_RECORD = 500  # keys per garbage queue record; one step processes them all, unless the rows are large
 
+_UNCHECKED = int(WriteKind.UNCHECKED)
 _U64 = struct.Struct(">Q")
 _QUEUE_KEY = struct.Struct(f">{len(QUEUE_PREFIX)}sQQ")  # the prefix, a commit timestamp and a number
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
@@ -242,9 +243,11 @@ class StorageView:
             suffix = _U64.pack(_MAXIMUM - event.commit_ts)
             superseded = []
             for key, value, kind in event.writes:
-                put(key + suffix, value)
                 if SUPERSEDING[kind]:
+                    if kind == _UNCHECKED and key.startswith(JOURNAL_ONLY):
+                        continue
                     superseded.append(key)
+                put(key + suffix, value)
             number = event.part << 16
             while superseded:
                 put(_QUEUE_KEY.pack(QUEUE_PREFIX, event.commit_ts, number), _encode(superseded[:_KEYS_PER_RECORD]))
@@ -392,6 +395,8 @@ class StorageView:
             if txid not in self.derivations:
                 self.derivations[txid] = self._derivation(writes[0])
             writes = self.derivations[txid].advance(len(writes))
+        else:
+            writes = [write for write in writes if not write[0].startswith(JOURNAL_ONLY)]
         if writes := self._within_bounds(writes):
             self.layers.stage(txid, writes)
 

@@ -77,7 +77,9 @@ class KinesisSender(WebhookSender):
         self._attempts = self._webhook.attempts
 
     def _open(self, position: int, begin: Cursor) -> tuple[ClusterEncoder, ChangeReader]:
-        return ClusterEncoder(self._stream.cluster, begin), self._tail.follow(position, None, before_images=True)
+        reader = self._tail.follow(position, None, before_images=True)
+        reader.is_net = True  # Records arrive in any order, so a row can have only one for each timestamp.
+        return ClusterEncoder(self._stream.cluster, begin), reader
 
     async def _deliver_all(self) -> None:
         if self._webhook.error:  # a new or impaired stream must become ACTIVE even if there is nothing to deliver

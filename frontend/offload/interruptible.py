@@ -41,7 +41,8 @@ PREEMPTIBLE = frozenset(
         "frontend.evaluation.costs", "frontend.evaluation.routines", "frontend.evaluation.system_information",
         "frontend.settings", "frontend.sql", "frontend.types",
         "storage.catalog.catalog", "storage.catalog.dependencies", "storage.catalog.objects",
-        "storage.catalog.maps", "storage.catalog.partitions", "storage.catalog.type_oids",
+        "storage.catalog.maps", "storage.catalog.partitions", "storage.catalog.publications",
+        "storage.catalog.type_oids",
         "storage.encoding.ascii_case", "storage.encoding.keys", "storage.encoding.records", "storage.encoding.rows",
         # Measuring sizes. The functions that write are called only by the storage view, which is not preemptible.
         "storage.encoding.versions", "storage.mvcc.logical_sizes",

@@ -46,6 +46,7 @@ class Change(NamedTuple):
         before: The row before an update or delete. It is None for an update if no consumer requested before-images
             (`Decoder.before_images`).
         after: The row after an insert or update.
+        flags: See `storage.encoding.change_log`. With NEW_KEY, the LSN before `lsn` belongs to this change too.
     """
 
     lsn: int
@@ -53,6 +54,7 @@ class Change(NamedTuple):
     relation: StreamedRelation
     before: Row | None
     after: Row | None
+    flags: int = 0
 
 
 class Message(NamedTuple):
@@ -61,6 +63,7 @@ class Message(NamedTuple):
     prefix: str
     content: bytes
     database: int = DATABASE_OID
+    is_transactional: bool = True
 
 
 class Definition(NamedTuple):
@@ -88,6 +91,8 @@ class Part(msgspec.Struct):
         more: True if further parts follow.
         changes: The changes, in an order in which they can be applied one by one.
         definitions, messages: Table schema changes and logical messages. Set only on the first part.
+        is_logged: True if the changes of published tables come from the change log instead of the net writes.
+        placed: If so, the messages that lie among the changes of this part, each with its LSN.
         catalogs: The catalogs after the event.
         catalogs_before: The catalogs before the event, or None if it did not change them.
         database: OID of the database that the part was filtered for (see `of`).
@@ -114,6 +119,8 @@ class Part(msgspec.Struct):
     changes: list[Change] = []
     definitions: list[Definition] = []
     messages: list[Message] = []
+    is_logged: bool = False
+    placed: list[tuple[int, Message]] = []
     is_silent: bool = False
     is_erasure: bool = False
     catalogs_before: Catalogs | None = None
@@ -134,6 +141,7 @@ class Part(msgspec.Struct):
                 changes=[change for change in self.changes if change.relation.database == database],
                 definitions=[item for item in self.definitions if item.relation.database == database],
                 messages=[message for message in self.messages if message.database == database],
+                placed=self.placed and [pair for pair in self.placed if pair[1].database == database],
                 encoded={},
                 parts={},
             )

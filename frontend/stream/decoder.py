@@ -3,6 +3,9 @@
 This is the only module that knows both representations. The decoder tracks catalog changes, so each row is decoded with
 the schema that was current when it was written.
 
+**Published tables** have a change log (`storage.encoding.change_log`), which lists every change in statement order with
+the definitions of that time. Their other writes are ignored. The next two paragraphs describe the remaining tables.
+
 **Order.** An event has one write per row, which is the net effect of the transaction on that row. If one row takes over
 a unique value from another, a consumer that applies the changes one by one could see a temporary duplicate. In that
 case the table's deletes are emitted first. Two rows that swap values are deleted and reinserted.
@@ -32,14 +35,26 @@ import msgspec
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
+from frontend.transaction.temporary import own_versions
 from frontend.types.collators import collator_of, equality_key
-from journal.event import Event, Write, WriteKind
+from journal.event import JOURNAL_ONLY, Event, Write, WriteKind
 from journal.log.event_log import LocatedEvent
 from journal.value_chunks import ChunkAssembler
 from storage.before_images import HistoryRemoved, Upcoming, before_images_of, old_versions
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import KeyPart
+from storage.catalog.objects import CatalogObject, KeyPart, decode_object
 from storage.encoding import keys
+from storage.encoding.change_log import (
+    COMPLETE,
+    LAST_TABLE,
+    NEW_KEY,
+    RECORD_PREFIX,
+    TABLE_PREFIX,
+    ObjectRecord,
+    RowRecord,
+    TruncateRecord,
+    decode_record,
+)
 from storage.encoding.messages import (
     ERASURE_KEY,
     JOBS_STORAGE_ID,
@@ -97,6 +112,7 @@ class Decoder:
         known: Table metadata from another decoder, for reuse.
         beyond_history: Also decode events older than the oldest timestamp that the storage view can still read. Their
             before-images are None or contain only the primary key, and they use the table schemas as of that timestamp.
+        is_net: Ignore the change log, and report the net effect on the rows of published tables too.
         pause: Called between reads from storage, whose cost is unknown. It may suspend the decoder, as a read may.
     """
 
@@ -109,10 +125,12 @@ class Decoder:
         tables: frozenset[TableName] | None = None,
         known: Relations | None = None,
         beyond_history: bool = False,
+        is_net: bool = False,
         pause: Callable[[], None] = lambda: None,
     ) -> None:
         self._view = view
         self._pause = pause
+        self._is_net = is_net
         self._part_bytes = 0  # of the rows decoded for the current part
         self._beyond_history = beyond_history
         self._catalogs_ts = 0  # timestamp as of which the current catalogs are valid
@@ -151,7 +169,7 @@ class Decoder:
             self._note_age(event, lambda: iter((event.writes,)))
         part = Part(event.position, event.commit_ts, event.txid, node, user, application, "", lsn, end_lsn, catalogs)
         if event.catalog_changes:
-            survey = _Survey(self._relations, self._next_relations(event, is_whole=True))
+            survey = _Survey(self._relations, self._next_relations(event, is_whole=True), self._is_net)
             part.catalogs, part.catalogs_before = survey.after.catalogs, catalogs
             survey.add_writes(event.writes)
             self._begin(part, survey)
@@ -166,6 +184,8 @@ class Decoder:
                 relation = by_prefix.get(write[0][:_PREFIX_LENGTH])
                 if relation is not None:
                     rows.append((relation, write))
+                elif write[0].startswith(JOURNAL_ONLY):
+                    part.is_logged = not self._is_net
                 elif write[0].startswith(MESSAGES_PREFIX):
                     _note_message(part, write)
                 elif write[0].startswith(_SILENT):
@@ -173,8 +193,8 @@ class Decoder:
                     part.is_silent = not part.is_erasure
             if unwanted and all(relation.prefix in unwanted for relation, _ in rows):
                 rows.clear()
-            if len(rows) > 1 and any(relation.unique or relation.has_unique_expression for relation, _ in rows):
-                survey = _Survey(self._relations, self._relations)
+            if part.is_logged or (len(rows) > 1 and any(each.unique or each.has_unique_expression for each, _ in rows)):
+                survey = _Survey(self._relations, self._relations, self._is_net)
                 survey.add_writes(event.writes)
                 if not self._fill(part, survey, event):
                     return None
@@ -204,9 +224,8 @@ class Decoder:
         parts = read()
         first = last = next(parts)
         event = first.event
-        survey = _Survey(
-            self._relations, self._next_relations(event, is_whole=False) if event.catalog_changes else self._relations
-        )
+        after = self._next_relations(event, is_whole=False) if event.catalog_changes else self._relations
+        survey = _Survey(self._relations, after, self._is_net)
         survey.add_writes(event.writes)
         for last in parts:
             yield None
@@ -232,8 +251,13 @@ class Decoder:
             if change is None:
                 yield None
                 continue
+            if not isinstance(change, Change):
+                part.placed.append(change)
+                continue
             part.changes.append(change)
             part.size_bytes = self._part_bytes
+            if change.operation == TRUNCATE and not change.flags & LAST_TABLE:
+                continue  # Tables that reference each other must be truncated together.
             if len(part.changes) >= CHANGES_PER_PART or part.size_bytes > BYTES_PER_PART:
                 yield part
                 part, self._part_bytes = _following(part, more=True), 0
@@ -265,6 +289,7 @@ class Decoder:
 
     def _begin(self, part: Part, survey: _Survey) -> None:
         part.definitions = survey.definitions()
+        part.is_logged = survey.has_log
         for write in survey.messages:
             _note_message(part, write)
 
@@ -305,6 +330,30 @@ class Decoder:
             return Change(lsn, DELETE, relation, before, None)
         return Change(lsn, UPDATE if before is not None else INSERT, relation, before, relation.decode(value))
 
+    def _logged_change(
+        self, value: bytes, tables: _LoggedTables, commit_ts: int, lsn: int
+    ) -> tuple[Change | None, int]:
+        """Decode a record of the change log. Return its change, if it has one that is wanted, and the next free LSN."""
+        record = decode_record(value)
+        if isinstance(record, ObjectRecord):
+            tables.define(record)
+            return None, lsn
+        relation, flags = tables.get(record.table), record.flags
+        if flags & NEW_KEY:
+            lsn += 1
+        if self.tables is not None and not relation.is_among(self.tables):
+            return None, lsn + 1
+        if isinstance(record, TruncateRecord):
+            return Change(lsn, TRUNCATE, relation, None, None, flags), lsn + 1
+        if record.old:
+            self._part_bytes += len(value) + 2 * relation.extra_bytes
+            before, after = relation.decode(record.old), relation.decode(record.new) if record.new else None
+            return Change(lsn, UPDATE if record.new else DELETE, relation, before, after, flags), lsn + 1
+        # A row filter that existed only within the transaction needs the old row too.
+        kind = _WRITE_KEY_UPDATE if record.kind == _WRITE_UPDATE and relation.written_in else record.kind
+        change = self._change(relation, (record.key, record.new, kind), commit_ts, lsn)
+        return change._replace(flags=flags) if flags else change, lsn + 1
+
     def _note_age(self, event: Event, read: Callable[[], Iterator[list[Write]]]) -> None:
         self._removed = _RemovedKeys(read) if event.commit_ts <= self._view.horizon else None
 
@@ -318,23 +367,29 @@ class Decoder:
     def _fill(self, part: Part, survey: _Survey, event: Event) -> bool:
         """Add all changes of the event to `part`. Return False if they do not fit."""
         for change in self._changes(survey, lambda: iter((event.writes,)), part):
-            if change is not None:
+            if isinstance(change, Change):
                 if part.size_bytes > BYTES_PER_PART:
                     return False
                 part.changes.append(change)
                 part.size_bytes = self._part_bytes
+            elif change is not None:
+                part.placed.append(change)
         return True
 
     def _changes(
         self, survey: _Survey, read: Callable[[], Iterator[list[Write]]], part: Part
-    ) -> Iterator[Change | None]:
-        """Yield an event's changes in an order in which they can be applied, and None before each batch of work."""
+    ) -> Iterator[Change | tuple[int, Message] | None]:
+        """Yield an event's changes in an order in which they can be applied, and None before each batch of work.
+
+        If it has a change log, also yield (LSN, message) for its messages.
+        """
         commit_ts, lsn = part.commit_ts, part.lsn + _FIRST_CHANGE
-        for relation in survey.truncated():
-            yield Change(lsn, TRUNCATE, relation, None, None)
+        for relation in (truncated := survey.truncated()):
+            yield Change(lsn, TRUNCATE, relation, None, None, LAST_TABLE if relation is truncated[-1] else 0)
             lsn += 1
         for relation in survey.replaced:
             reserved_lsn = part.commit_lsn - 2 * survey.row_count - len(survey.replaced)
+            reserved_lsn -= len(survey.messages) * survey.has_log
             for stored in self._rows_before(relation, commit_ts):
                 if stored is None:
                     yield None
@@ -343,7 +398,7 @@ class Decoder:
                     yield Change(lsn, DELETE, relation, relation.decode(stored), None)
                     lsn += 1
                 else:  # A cursor beyond the event would skip later transactions.
-                    yield Change(lsn, TRUNCATE, relation, None, None)
+                    yield Change(lsn, TRUNCATE, relation, None, None, LAST_TABLE)
                     lsn += 1
                     break
         chosen = survey.chosen()
@@ -362,12 +417,21 @@ class Decoder:
                         lsn += 1
         else:
             prefixes = set()
+        tables = _LoggedTables(survey) if survey.has_log else None
         for writes in read():
             yield None
             for key, value, kind in writes:
                 prefix = key[:_PREFIX_LENGTH]
                 target = chosen.get(prefix)
-                if target is None or (kind == _WRITE_DELETE and prefix in prefixes):
+                if tables is not None and key.startswith(MESSAGES_PREFIX):
+                    if key.startswith(RECORD_PREFIX):
+                        change, lsn = self._logged_change(value, tables, commit_ts, lsn)
+                        if change is not None:
+                            yield change
+                    elif prefix not in (JOURNAL_ONLY, METADATA_KEY):
+                        yield lsn, _message(value)
+                        lsn += 1
+                if target is None or target.oid in survey.logged or (kind == _WRITE_DELETE and prefix in prefixes):
                     continue
                 if prefix in survey.renewed and not value:
                     continue  # deleted later in the same transaction
@@ -461,6 +525,47 @@ class _RemovedKeys:
         return next(self._entries[prefix], None)
 
 
+class _LoggedTables:
+    """The tables as they were defined at the current record of a change log."""
+
+    def __init__(self, survey: _Survey) -> None:
+        self._survey = survey
+        self._catalogs = survey.before.catalogs
+        self._pending: dict[int, CatalogObject | None] = {}
+        self._last: dict[int, StreamedRelation] = {}
+
+    def define(self, record: ObjectRecord) -> None:
+        """Apply a change of the catalog."""
+        self._pending[record.oid] = decode_object(record.value) if record.value else None
+
+    def get(self, oid: int) -> StreamedRelation:
+        """Return the table with this OID."""
+        survey = self._survey
+        if survey.after is survey.before:
+            return survey.before.by_oid[oid]
+        if self._pending:
+            self._catalogs, self._pending = self._catalogs.replace(self._pending, next(own_versions)), {}
+        last = self._last.get(oid)
+        catalog = self._catalogs.by_database[last.database if last else self._catalogs.database_of(oid) or 0]
+        if last is not None and last.written_in is catalog:
+            return last
+        relation = self._last[oid] = StreamedRelation(catalog.table(oid), catalog)
+        relation.written_in = catalog
+        if last is not None and last.checked_in and last.table is relation.table:
+            relation.checked_in = (*last.checked_in[:-1], self._catalogs)
+        elif oid in survey.overwritten or not _keeps_values(relation, survey.after.by_oid.get(oid)):
+            relation.checked_in = (*(last.checked_in if last else ()), self._catalogs)
+        return relation
+
+
+def _keeps_values(earlier: StreamedRelation, final: StreamedRelation | None) -> bool:
+    """Check whether the DDL between two versions of a table has removed no rows, columns or attributes."""
+    if final is None or (final.prefix, final.ancestors) != (earlier.prefix, earlier.ancestors):
+        return False
+    pairs = zip(earlier.table.columns, final.table.columns, strict=False)
+    return all((old.dropped, old.fields) == (new.dropped, new.fields) for old, new in pairs)
+
+
 class _Survey:
     """A summary of an event's writes, collected before its changes are emitted.
 
@@ -470,11 +575,18 @@ class _Survey:
         renewed: Key prefixes of new table storage, all of whose rows are emitted as inserts.
         replaced: Old versions of the tables whose rows are all emitted as deletes first. Filled by `truncated`.
         messages: The writes that contain the client's logical messages.
-        row_count: The number of writes to rows.
+        row_count: The number of writes to rows and to the change log.
+        has_log: True if the event has a change log, and the decoder uses it.
+        logged: The OIDs of the tables whose changes come from that log.
+        overwritten: If the event has DDL, those of them in which the transaction has changed its own rows.
         is_large: True if the event is stored in several parts.
     """
 
-    def __init__(self, before: Relations, after: Relations) -> None:
+    def __init__(self, before: Relations, after: Relations, is_net: bool) -> None:
+        self._is_net = is_net
+        self.has_log = False
+        self.logged: set[int] = set()
+        self.overwritten: set[int] = set()
         self.before = before
         self.after = after
         self.updates: dict[bytes, int] = {}
@@ -498,7 +610,10 @@ class _Survey:
             prefix = key[:_PREFIX_LENGTH]
             relation = known[0].get(prefix) or known[1].get(prefix)
             if relation is None:
-                if key.startswith(MESSAGES_PREFIX):
+                if prefix == JOURNAL_ONLY:
+                    if not self._is_net:
+                        self._add_logged(key, write[1])
+                elif key.startswith(MESSAGES_PREFIX):
                     self.messages.append(write)
                 continue
             self.row_count += 1
@@ -509,6 +624,16 @@ class _Survey:
                 self._removals.add(prefix)
             elif kind == _WRITE_KEY_UPDATE or relation.moves_silently:
                 self.updates[prefix] = self.updates.get(prefix, 0) + 1
+
+    def _add_logged(self, key: bytes, value: bytes) -> None:
+        self.has_log = True
+        self.row_count += 1
+        if key.startswith(TABLE_PREFIX) and value == COMPLETE:
+            self.logged.add(int.from_bytes(key[len(TABLE_PREFIX) :]))
+        elif self.after is not self.before and key.startswith(RECORD_PREFIX):
+            record = decode_record(value)
+            if isinstance(record, RowRecord) and record.old:
+                self.overwritten.add(record.table)
 
     def definitions(self) -> list[Definition]:
         """Return the tables that the event created, altered or dropped."""
@@ -525,7 +650,7 @@ class _Survey:
             return found
         for oid, relation in self.after.by_oid.items():
             old = self.before.by_oid.get(oid)
-            if old is relation or (old is not None and old.prefix == relation.prefix):
+            if old is relation or oid in self.logged or (old is not None and old.prefix == relation.prefix):
                 continue
             is_other = old is not None and old.table.generation != relation.table.generation
             if old is not None and not is_other and relation.prefix not in self._changed:
@@ -561,7 +686,11 @@ class _Survey:
         found = []
         for prefix in self._changed - self.renewed:
             relation = chosen.get(prefix)
-            if relation is None or not (relation.unique or relation.has_unique_expression):
+            if (
+                relation is None
+                or relation.oid in self.logged
+                or not (relation.unique or relation.has_unique_expression)
+            ):
                 continue
             updates = self.updates.get(prefix, 0)
             if updates + (prefix in self._removals) + (prefix in self._additions) > 1:
@@ -573,7 +702,7 @@ def _following(part: Part, *, more: bool) -> Part:
     """Return an empty next part of the same transaction."""
     return msgspec.structs.replace(
         part, number=part.number + 1, more=more, changes=[], definitions=[], messages=[], size_bytes=0, encoded={},
-        parts={},
+        parts={}, placed=[],
     )  # fmt: skip
 
 
@@ -593,5 +722,8 @@ def _note_message(part: Part, write: Write) -> None:
     if key == METADATA_KEY:
         part.metadata = value.decode()
     else:
-        message = decode_message(value)
-        part.messages.append(Message(message.prefix, message.content, message.database))
+        part.messages.append(_message(value))
+
+
+def _message(value: bytes) -> Message:
+    return Message(*msgspec.structs.astuple(decode_message(value)))

@@ -236,7 +236,9 @@ class JournalScan:
 
     def _decoder(self, commit_ts: int) -> Decoder:
         images = JournalColumn.BEFORE in self._columns
-        return Decoder(self._view, commit_ts, before_images=images, known=self._relations, beyond_history=True)
+        return Decoder(
+            self._view, commit_ts, before_images=images, known=self._relations, beyond_history=True, is_net=True
+        )
 
     # ── Filtering ────────────────────────────────────────────────────────────────────────────────────────────────────
 

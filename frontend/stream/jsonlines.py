@@ -26,6 +26,7 @@ from frontend.stream.selection import Selection
 from frontend.types.registry import type_by_oid
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column
+from storage.encoding.change_log import NEW_KEY
 
 INSERT = int(Operation.INSERT)
 UPDATE = int(Operation.UPDATE)
@@ -92,6 +93,8 @@ class LineEncoder:
             SqlError: The consumer's role no longer has the privilege to read the changes (42501).
         """
         selection, behind = self._selection, self._behind
+        if part.is_logged and self._form is not Format.TRANSACTION:
+            part = _without_key_changes(part)
         selection.renew()
         selection.move_to(part.catalogs, part.catalogs_before)
         changes = selection.changes(part)
@@ -160,9 +163,21 @@ class ClusterEncoder(LineEncoder):
 SUSPENDABLE.add(LineEncoder.encode, LineEncoder.rows, ClusterEncoder.encode)
 
 
+def _without_key_changes(part: Part) -> Part:
+    """Split each update of a primary key into a delete and an insert, as Debezium and DSQL do."""
+    changes: list[Change] = []
+    for change in part.changes:
+        lsn, _, relation, before, after, flags = change
+        if flags & NEW_KEY:
+            changes += Change(lsn - 1, DELETE, relation, before, None), Change(lsn, INSERT, relation, None, after)
+        else:
+            changes.append(change)
+    return part if len(changes) == len(part.changes) else msgspec.structs.replace(part, changes=changes)
+
+
 def _by_key(change: Change) -> tuple[Change, ...]:
     """Split an update of a row's key into a delete and an insert, because DSQL's updates do not have the old key."""
-    lsn, _, relation, before, after = change
+    lsn, _, relation, before, after, _ = change
     if (
         before is None
         or after is None
@@ -260,7 +275,7 @@ class _Transactions:
 
 
 def _plain_change(change: Change, encoders: ObjectEncoders, catalog: Catalog) -> bytes:
-    _, operation, relation, before, after = change
+    _, operation, relation, before, after, _ = change
     heads: tuple[bytes, ...] | None = relation.encoders.get("heads")
     if heads is None:
         table = _encode(table_name(relation))
@@ -378,7 +393,7 @@ class _Envelopes:
         )  # fmt: skip
 
     def _debezium(self, part: Part, change: Change, source: bytes, now: int, count: int) -> Line:
-        lsn, operation, relation, before, after = change
+        lsn, operation, relation, before, after, _ = change
         encode = self._encoders.get(relation, part.output_catalog)
         cursor = format_lsn(lsn)
         return Line(
@@ -417,7 +432,7 @@ class _Envelopes:
         )  # fmt: skip
 
     def _dsql(self, part: Part, change: Change, now: int) -> Line:
-        lsn, operation, relation, before, after = change
+        lsn, operation, relation, before, after, _ = change
         encode = self._encoders.get(relation, part.output_catalog)
         cursor = format_lsn(lsn)
         old = b"null"

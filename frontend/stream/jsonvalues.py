@@ -69,6 +69,7 @@ class ObjectEncoders:
 
         With `identity`, the object contains only the replica identity columns.
         """
+        catalog = relation.written_in or catalog
         if catalog is not self._catalog:
             self._catalog, self._known = catalog, {}
         found = self._known.get((relation, identity))

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import SUSPENDABLE
-from frontend.stream.changes import Change, Operation, Part, Row
+from frontend.stream.changes import Change, Message, Operation, Part, Row
 from frontend.stream.privileges import Permission, without_unchecked_rows
 from frontend.stream.publications import Publications, PublishedTable
 from frontend.stream.relations import StreamedRelation
@@ -30,6 +30,7 @@ from frontend.wire.codec.row_encoder import TupleEncoder, compile_tuple_encoder
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Table
 from storage.catalog.partitions import row_converter
+from storage.encoding.change_log import CASCADE, LAST_TABLE, RESTART_IDENTITY
 
 POSTGRES_EPOCH_US = 946_684_800_000_000
 """2000-01-01 UTC in µs since the Unix epoch."""
@@ -142,8 +143,10 @@ class PgOutput:
             for partition, root in encoded.roots.items():
                 if root in encoded.relations:
                     self._permission.require_old_rows(partition, root, part)
-        if self._messages and part.messages:
+        if self._messages and (part.messages or part.placed):
             self._permission.require_messages(part)
+            if part.messages and not part.messages[0].is_transactional:  # Its event has nothing else.
+                return _message(part.end_lsn, part.commit_ts - POSTGRES_EPOCH_US, part.messages[0])
         if not (part.more or part.number):
             return encoded.whole and self._with_relations(part, encoded)
         begins = not self._open and bool(encoded.whole)
@@ -227,21 +230,26 @@ class PgOutput:
         begin = self._begin(part) if is_whole else b""
         out = [begin]
         append = out.append
-        if self._messages:
-            for place, message in enumerate(part.messages):
-                head = _MESSAGE(b"M", 1, part.lsn + 1) + message.prefix.encode() + b"\0" + _U32(len(message.content))
-                append(_framed(part.lsn + 1 + place, time, head + message.content))
+        placed = part.placed[::-1] if self._messages else []
+        if self._messages and not part.is_logged:
+            out += [_message(lsn, time, message) for lsn, message in enumerate(part.messages, part.lsn + 1)]
+        flags = 0
         if part.changes:
             chosen = self._chosen(part)
             known = self._encodings
             for change in part.changes:
-                lsn, operation, relation, before, after = change
+                if truncated and (flags & LAST_TABLE or change.operation != TRUNCATE):
+                    append(_truncation(truncated, time))
+                    truncated = []
+                lsn, operation, relation, before, after, flags = change
+                while placed and placed[-1][0] < lsn:
+                    append(_message(placed[-1][0], time, placed.pop()[1]))
                 encoding = known.get(relation) or self._prepare_table(relation, chosen, part)
                 if encoding.to_root is not None:
                     if operation == TRUNCATE:  # Only that of the root itself is published.
                         continue
                     partition = relation
-                    lsn, operation, relation, before, after = change = encoding.to_root(change)
+                    lsn, operation, relation, before, after, _ = change = encoding.to_root(change)
                     if before is not None and part.catalogs_before is not None:
                         roots[partition] = relation
                 if encoding.is_plain and before is None and after is not None:
@@ -249,11 +257,10 @@ class PgOutput:
                 elif encoding.table is None:
                     continue
                 elif operation == TRUNCATE:
-                    if encoding.table.truncates:
-                        truncated.append(change)
-                        relations[relation] = encoding.columns
-                        versions.setdefault(relation.oid, relation)
-                    continue
+                    if not encoding.table.truncates:
+                        continue
+                    truncated.append(change)
+                    data = b""
                 else:
                     try:
                         data = self._change(change, encoding.table, encoding.encode)
@@ -262,18 +269,18 @@ class PgOutput:
                         raise
                     if not data:
                         continue
-                if truncated:
-                    append(_truncation(truncated, time))
-                    truncated = []
                 if relation not in relations or last:
                     relations[relation] = encoding.columns
                     if versions.setdefault(relation.oid, relation) is not relation:
                         last[relation.oid] = versions[relation.oid] = relation
                         append(self._relation(part, relation, encoding.columns))
-                append(_XLOG_DATA(b"d", _XLOG_DATA_BYTES + len(data), b"w", lsn, lsn, time))
-                append(data)
+                if data:
+                    append(_XLOG_DATA(b"d", _XLOG_DATA_BYTES + len(data), b"w", lsn, lsn, time))
+                    append(data)
         if truncated:
             append(_truncation(truncated, time))
+        for lsn, message in reversed(placed):
+            append(_message(lsn, time, message))
         if len(out) == 1:
             return Encoded(relations, last, b"", b"", roots)
         if is_whole:
@@ -282,14 +289,16 @@ class PgOutput:
 
     def _prepare_table(self, relation: StreamedRelation, chosen: Publications, part: Part) -> _TableEncoding:
         now = chosen.catalog.objects.get(relation.oid)
-        if now != relation.table and chosen.includes(relation.table):
+        if (catalog := relation.written_in) is not None:
+            chosen = chosen.in_catalog(catalog, self._names)
+        elif now != relation.table and chosen.includes(relation.table):
             # The table was dropped or rewritten. The new row filters and ancestors may not fit its old rows.
             chosen = chosen.in_catalog(part.catalog_before)
         table = chosen.table(relation.table)
         if table is not None and table.table.oid != relation.oid:
             return self._prepare_partition(relation, table.table, chosen, part)
         columns = table.columns if table is not None else ()
-        encode = self._tuples(relation, columns, part.output_catalog)
+        encode = self._tuples(relation, columns, catalog or part.output_catalog)
         is_plain = (
             table is not None
             and table.inserts
@@ -310,6 +319,7 @@ class PgOutput:
         root = next((known for known in self._encodings if known.table is table), None) or StreamedRelation(
             table, chosen.catalog
         )
+        root.written_in, root.checked_in = relation.written_in, relation.checked_in
         convert = row_converter(relation.table, table) or list
 
         def to_root(change: Change) -> Change:
@@ -322,7 +332,7 @@ class PgOutput:
 
     def _change(self, change: Change, table: PublishedTable, encode: TupleEncoder) -> bytes:
         """Encode a change that may be filtered out or that includes the old row. Return b"" if it is filtered out."""
-        _, operation, relation, before, after = change
+        _, operation, relation, before, after, _ = change
         if operation == UPDATE and table.update_filter is not None:
             is_in = table.update_filter(after or ())
             if before is not None and table.update_filter(before) != is_in:
@@ -367,8 +377,14 @@ def _types(relation: StreamedRelation, numbers: tuple[int, ...], time: int) -> b
 
 def _truncation(changes: Sequence[Change], time: int) -> bytes:
     """Build a single Truncate message for all the tables, because they may reference each other."""
+    options = changes[0].flags & (CASCADE | RESTART_IDENTITY)
     oids = b"".join([_U32(change.relation.oid) for change in changes])
-    return _framed(changes[0].lsn, time, _TRUNCATE(b"T", len(changes), 0) + oids)
+    return _framed(changes[0].lsn, time, _TRUNCATE(b"T", len(changes), options) + oids)
+
+
+def _message(lsn: int, time: int, message: Message) -> bytes:
+    head = _MESSAGE(b"M", message.is_transactional, lsn) + message.prefix.encode() + b"\0" + _U32(len(message.content))
+    return _framed(lsn, time, head + message.content)
 
 
 def _old(operation: bytes, relation: StreamedRelation, encode: TupleEncoder, before: Row | None) -> bytes:
@@ -383,7 +399,8 @@ def _old(operation: bytes, relation: StreamedRelation, encode: TupleEncoder, bef
 
 
 def _moved(relation: StreamedRelation, before: Row, after: Row) -> bool:
-    return any(before[number - 1] != after[number - 1] for number in relation.identity)
+    """Check whether the replica identity has changed. As in PostgreSQL, 1.0 differs from 1.00."""
+    return any(repr(before[number - 1]) != repr(after[number - 1]) for number in relation.identity)
 
 
 def empty_transaction(end_lsn: int, time_us: int) -> bytes:

@@ -52,20 +52,32 @@ def could_read_in_versions(
     `columns` are attribute numbers. A transaction is checked against the catalogs both before and after it, because a
     single transaction may overwrite a secret and grant SELECT.
     """
-    catalogs = [each.of(relation.database) for each in versions if each is not None]
+    catalogs = [each.of(relation.database) for each in (*versions, *relation.checked_in) if each is not None]
     found = [(catalog, catalog.objects.get(relation.oid)) for catalog in catalogs if catalog is not None]
     answers = [could_read(principal, catalog, table, columns) for catalog, table in found if isinstance(table, Table)]
     return bool(answers) and all(answers)
 
 
 def without_unchecked_rows(principal: Principal, part: Part) -> Part:
-    """Remove the rows that a transaction has written to tables that it then dropped, unless the role is a superuser.
+    """Remove the rows that a transaction has written to tables that it then dropped, unless the role could read them.
 
-    The journal has no record of the privileges, owner and row security that such a table had in the end.
+    Only the change log records the privileges, owner and row security that such a table had at the time.
     """
+    if principal.is_superuser:
+        return part
     objects = part.catalog.objects
-    kept = [change for change in part.changes if change.after is None or change.relation.oid in objects]
-    return part if principal.is_superuser or len(kept) == len(part.changes) else replace(part, changes=kept, encoded={})
+
+    @cache
+    def was_readable(relation: StreamedRelation) -> bool:
+        return could_read_in_versions(principal, relation, [column.number for column in relation.columns], ())
+
+    kept = [
+        change
+        for change in part.changes
+        if change.relation.oid in objects
+        or (change.after is None if change.relation.written_in is None else was_readable(change.relation))
+    ]
+    return part if len(kept) == len(part.changes) else replace(part, changes=kept, encoded={})
 
 
 class AttributeMasks:

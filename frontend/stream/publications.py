@@ -19,9 +19,10 @@ from typing import Any, Literal, NamedTuple
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.compiler.row_functions import row_test
-from frontend.sql.system_catalog.publications import bound_filter, entry_of, published_as, published_columns
+from frontend.sql.system_catalog.publications import bound_filter, entry_of, published_columns
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Publication, PublishedRelation, Table
+from storage.catalog.publications import published_as
 
 Filter = Callable[[Sequence[Any]], bool]
 """A row filter. It takes values indexed by attribute number - 1 and returns True if the row is published.
@@ -90,10 +91,13 @@ class Publications:
         """Check whether any of the publications includes the table, of which `table` may be an earlier version."""
         return any(published_as(self.catalog, publication, table) for publication in self._publications)
 
-    def in_catalog(self, catalog: Catalog) -> Publications:
-        """Return those of the publications that exist in another catalog version, as defined there."""
+    def in_catalog(self, catalog: Catalog, other_names: Sequence[str] = ()) -> Publications:
+        """Return those of the publications that exist in another catalog version, as defined there.
+
+        The publications that have one of `other_names` there are included too.
+        """
         names = [catalog.objects[each.oid].name for each in self._publications if each.oid in catalog.objects]
-        return Publications(catalog, names, self._require_functions)
+        return Publications(catalog, [*names, *filter(catalog.publication, other_names)], self._require_functions)
 
     def _combined(self, table: Table) -> PublishedTable | None:
         paths = [(publication, published_as(self.catalog, publication, table)) for publication in self._publications]

@@ -77,6 +77,9 @@ class StreamedRelation:
         encoders: Cache for the encoded names of this version. Row encoders do not belong here, because the output of a
             value can depend on any object in the catalog.
         masks: By attribute number, the functions that remove hidden attributes from values. See `without`.
+        written_in: For logged changes of a transaction with DDL, the catalog under which they were made.
+        checked_in: Catalogs from within that transaction under which a consumer must have had access too, because the
+            changes may show values that were never committed.
     """
 
     def __init__(self, table: Table, catalog: Catalog) -> None:
@@ -106,6 +109,8 @@ class StreamedRelation:
         self.types = _types_of(table, catalog)
         self.encoders: dict[Any, Any] = {}
         self.masks: dict[int, Mask] = {}
+        self.written_in: Catalog | None = None
+        self.checked_in: tuple[Catalogs, ...] = ()
 
     def is_among(self, names: Collection[tuple[str, str]]) -> bool:
         """Check whether the (schema, name) pairs include the table, or a table that it is a partition of."""

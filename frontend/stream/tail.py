@@ -146,10 +146,10 @@ class JournalTailer:
 
     # ── Cache of recent transactions ─────────────────────────────────────────────────────────────────────────────────
 
-    def latest(self, position: int, before_images: bool) -> list[Part]:
+    def latest(self, position: int, before_images: bool, is_net: bool = False) -> list[Part]:
         """Return a batch of cached transactions starting at `position`.
 
-        Return [] if the position is not cached, or if `before_images` is set and the cache lacks them.
+        Return [] if the position is not cached, or if `before_images` or `is_net` asks for what the cache lacks.
         """
         parts = self._parts
         if not parts or position < parts[0].position or position > parts[-1].position:
@@ -159,6 +159,8 @@ class JournalTailer:
         found, size = [], 0
         for place in range(position - parts[0].position, len(parts)):  # indexing a deque is fast near its ends
             part = parts[place]
+            if is_net and part.is_logged:
+                break
             found.append(part)
             size += part.size_bytes
             if size > BATCH_BYTES_MAX:
@@ -256,6 +258,7 @@ class ChangeReader:
         before_images: Whether updates include the complete old row.
         tables: The tables whose changes it needs, or None for all. It may also receive changes to other tables.
         is_at_end: True if the reader has recently caught up with the journal.
+        is_net: See `Decoder`. Set it before the first read.
     """
 
     def __init__(
@@ -271,7 +274,7 @@ class ChangeReader:
         self.position = position
         self.before_images = before_images
         self.tables = tables
-        self.is_at_end = False
+        self.is_at_end = self.is_net = False
         self._decoder: Decoder | None = None
         self._place: RecordBoundary | None = None  # after the last record that is completely decoded
         self._records: deque[LocatedRecord] = deque()  # the records that follow it, as far as they have been read
@@ -326,11 +329,11 @@ class ChangeReader:
         """
         tail = self._tail
         if self._large is None:
-            parts = tail.latest(self.position, self.before_images)
+            parts = tail.latest(self.position, self.before_images, self.is_net)
             if not parts and not tail.has_more(self.position):
                 self.is_at_end = True
                 await tail.more(self.position, seconds_max)
-                parts = tail.latest(self.position, self.before_images)
+                parts = tail.latest(self.position, self.before_images, self.is_net)
                 if not parts and not tail.has_more(self.position):
                     return parts
             if parts:
@@ -364,7 +367,7 @@ class ChangeReader:
                 if self._decoder is None:
                     self._decoder = Decoder(
                         self._tail.view, event.commit_ts - 1, before_images=self.before_images, tables=self.tables,
-                        pause=self._tail.pause,
+                        is_net=self.is_net, pause=self._tail.pause,
                     )  # fmt: skip
                     self._decoder.expect(lambda: (each.event for found in records for each in found.events()))
                 if event.more or len(event.writes) > WRITES_MAX or (part := self._decoder.decode(located)) is None:

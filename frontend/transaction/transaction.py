@@ -36,6 +36,7 @@ from frontend.transaction.visibility import Reader, StatementView
 from frontend.transaction.write_buffer import Write, WriteBuffer
 from journal.adjudication.adjudicator import LOCK_OF_STRENGTH
 from journal.event import LockStrength
+from storage.catalog.databases import NO_DATABASE, CurrentCatalog
 from storage.catalog.objects import FIRST_TEMPORARY_OID, is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.write_spill import Overflow, SpilledWrites
@@ -54,6 +55,7 @@ class Transaction(Reader):
     Attributes:
         txid: The transaction ID, as returned by txid_current(). Assigned on first use.
         assigned_id: The transaction ID, or 0 if none has been assigned.
+        database: The newest committed catalog of the transaction's database.
         next_row_id, row_ids: Allocate one row ID, or the given number of them.
         snapshot: The commit timestamp (microseconds since the Unix epoch) of the last visible event.
         serializable: Whether reads are also recorded, and checked at COMMIT.
@@ -75,7 +77,7 @@ class Transaction(Reader):
     """
 
     __slots__ = (
-        "_counts_before", "_get_stored", "assigned_id", "buffer", "catalog_changes", "dependencies",
+        "_counts_before", "_get_stored", "assigned_id", "buffer", "catalog_changes", "database", "dependencies",
         "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "next_row_id", "proposed", "read_only",
         "reads", "relied_on", "results_sent", "row_ids", "schema_checks", "stays_in_node", "tables_in_use",
         "takes_locks", "waiter",
@@ -101,7 +103,9 @@ class Transaction(Reader):
         overflow: Overflow | None = None,
         several_ids: Callable[[int], Iterable[int]] | None = None,
         meter: Meter = UNMETERED,
+        database: CurrentCatalog = NO_DATABASE,
     ) -> None:
+        self.database = database
         self.store = store
         self.meter = meter
         self._get_stored = store.get

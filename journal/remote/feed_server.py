@@ -26,6 +26,7 @@ from journal.adjudication.conflict_keys import STRENGTH
 from journal.adjudication.staging import StagedTransaction
 from journal.event import (
     FIRST_TABLE,
+    JOURNAL_ONLY,
     RELATION_BYTES,
     Event,
     Fragment,
@@ -65,7 +66,7 @@ def summarize(writes: list[Write], *, is_bulk: bool) -> list[Write]:
     transaction is checked by relation. All other writes are counted: (relation prefix, count as 4 bytes, kind). The
     adjudicator takes a prefix for a write to every range of that relation.
     """
-    kept = [write for write in writes if write[0] < FIRST_TABLE]
+    kept = [write for write in writes if write[0] < FIRST_TABLE and not write[0].startswith(JOURNAL_ONLY)]
     if not is_bulk:
         kept += [(key, b"", kind) for key, _, kind in writes if STRENGTH[kind] and key >= FIRST_TABLE]
     others = Counter([(key[:RELATION_BYTES], kind) for key, _, kind in writes if is_bulk or not STRENGTH[kind]])

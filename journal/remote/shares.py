@@ -28,7 +28,7 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from journal.event import FIRST_TABLE, Event, Write, WriteKind, decode_writes, encode_writes
+from journal.event import FIRST_TABLE, JOURNAL_ONLY, Event, Write, WriteKind, decode_writes, encode_writes
 from journal.remote.channel import encode
 
 WITHHELD = b"\xc1"
@@ -173,7 +173,7 @@ class Divider:
         for write in writes:
             key = write[0]
             if key < FIRST_TABLE:
-                for each in dealt.values():
+                for each in () if key.startswith(JOURNAL_ONLY) else dealt.values():
                     each.append(write)
                 continue
             for share in owners[bisect_right(edges, key)]:

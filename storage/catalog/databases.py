@@ -147,12 +147,17 @@ class CurrentCatalog:
     """A reference to the newest catalog of one database, for code that needs it for every statement.
 
     The storage view keeps it up to date.
+
+    Attributes:
+        has_published: The database has had a publication, perhaps uncommitted, since this object was created. It is
+            never reset, because an open transaction must complete the change log that it has begun.
     """
 
-    __slots__ = ("catalog",)
+    __slots__ = ("catalog", "has_published")
 
     def __init__(self, catalog: Catalog) -> None:
         self.catalog = catalog
+        self.has_published = any(catalog.publications)
 
     @property
     def is_dropped(self) -> bool:
@@ -161,3 +166,7 @@ class CurrentCatalog:
         If so, `catalog` keeps its last contents, minus the record of the database itself.
         """
         return self.catalog.database_oid not in self.catalog.objects
+
+
+NO_DATABASE = CurrentCatalog(Catalog({}, 0))
+"""The database of a transaction that belongs to no session."""

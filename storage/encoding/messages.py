@@ -14,6 +14,7 @@ from storage.catalog.objects import DATABASE_OID, STATISTICS_STORAGE_ID
 from storage.encoding import keys
 
 MESSAGES_STORAGE_ID = 4
+"""Index 0 is the metadata, 1 the messages, and 2 the change log (`journal.event.JOURNAL_ONLY`)."""
 SLOTS_STORAGE_ID = 5
 """Positions of CDC consumers (`frontend.stream.slots`)."""
 NOTIFICATIONS_STORAGE_ID = 6
@@ -48,6 +49,7 @@ class StoredMessage(msgspec.Struct, array_like=True, frozen=True):
     prefix: str
     content: bytes
     database: int = DATABASE_OID
+    is_transactional: bool = True
 
 
 class StoredNotification(msgspec.Struct, array_like=True, frozen=True):

@@ -183,6 +183,10 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         stored = self._stored(key)
         return None if stored is None or _HEAD.unpack_from(stored)[1] >= number else (stored[_HEAD.size :], stored[0])
 
+    def may_have_spilled(self, prefix: bytes) -> bool:
+        """Check whether keys of the table or index with this key prefix have ever been written to disk."""
+        return prefix in self._last
+
     def _stored(self, key: bytes) -> bytes | None:
         if key > self._last.get(key[:_PLACE], b""):
             return None

@@ -213,6 +213,7 @@ class CatalogHistory:
                 del self._current_catalogs[database]
                 catalog = current.catalog.replace({database: None}, catalogs.version)
             current.catalog = catalog
+            current.has_published |= any(catalog.publications)
 
 
 def owned_prefixes(catalogs: Catalogs) -> set[bytes]:

@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 from rocksdict import WriteBatch
 
-from journal.event import Write
+from journal.event import JOURNAL_ONLY, Write
 from storage import steps
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table
@@ -103,6 +103,7 @@ class VersionBytes:
                 for prefix, size in self._unfinished.items():
                     changes[prefix] += size
                 self.begin({})
+        changes.pop(JOURNAL_ONLY, None)
 
     def remove(self, versions: Mapping[bytes, bytes]) -> None:
         """Subtract versions that are being archived or deleted, given as values by key with version suffix."""

@@ -13,6 +13,7 @@ import os
 import random
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,11 +22,14 @@ import pytest
 
 from deploy.sandbox.local_cluster import LocalCluster
 from tests.oracle import Oracle
+from tests.soak import soak
 from tests.stopwatch import stopwatch
 
 SOAK = bool(os.environ.get("TEST_SOAK"))
 ROUNDS = 30
 ROWS = 100
+EVENTS = 10_000
+WRITERS = 20
 SETTINGS = {"timezone": "UTC", "lc_messages": "C", "wal_retrieve_retry_interval": "200ms"}
 
 pytestmark = [pytest.mark.xdist_group("subscription_regions"), pytest.mark.timeout(900)]
@@ -122,5 +126,42 @@ def test_subscriber_converges_despite_failures(tmp_path: Path) -> None:
                 time.sleep(0.2)
             assert found == contents(full[1].dsn)
             assert sum(row[1] for row in found[0]) == 0  # type: ignore[attr-defined]
+    finally:
+        cluster.stop()
+
+
+@soak
+def test_subscriber_receives_every_outbox_event(tmp_path: Path) -> None:
+    """Each event is inserted and deleted in one transaction, alternately in the two regions."""
+    cluster = LocalCluster.make(tmp_path / "cluster")
+    full = [node for node in cluster.nodes if not node.witness]
+    table = "create table outbox (id int primary key, region text)"
+
+    def write(first: int) -> None:
+        node = full[first % 2]
+        with psycopg.connect(node.dsn, autocommit=True) as connection:
+            for number in range(first, EVENTS, WRITERS):
+                connection.execute(f"insert into outbox values ({number}, '{node.name}'); delete from outbox")
+
+    try:
+        for node in cluster.nodes:
+            cluster.start(node.name)
+        cluster.wait_until_ready([node.name for node in cluster.nodes])
+        with (
+            Oracle(SETTINGS) as subscriber,
+            psycopg.connect(subscriber.dsn, autocommit=True) as theirs,
+            psycopg.connect(full[0].dsn, autocommit=True) as ours,
+        ):
+            ours.execute(f"{table}; create publication p for table outbox with (publish = 'insert')")
+            theirs.execute(table)
+            theirs.execute(f"create subscription s connection '{full[0].dsn}' publication p with (copy_data = false)")
+            with ThreadPoolExecutor(WRITERS) as pool:
+                list(pool.map(write, range(WRITERS)))
+            ours.execute("insert into outbox values (-1, 'end')")
+            while not theirs.execute("select from outbox where id = -1").rowcount:
+                time.sleep(0.1)
+            received = theirs.execute("select * from outbox where id >= 0 order by id").fetchall()
+            print(f"received {len(received)} of {EVENTS} events")
+            assert received == [(number, full[number % 2].name) for number in range(EVENTS)]
     finally:
         cluster.stop()

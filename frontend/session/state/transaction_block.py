@@ -180,6 +180,7 @@ class TransactionBlock:
                 bytes_max=services.options.transaction_bytes_max,
                 overflow=services.options.overflow,
                 several_ids=services.backend.several_ids,
+                database=self.newest,
                 meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog

@@ -258,7 +258,7 @@ class SessionInformation:
                     "25006",
                     "cannot execute pg_logical_emit_message() in a transaction that reads a historical snapshot",
                 )
-            emit_message(client.block.current(), self._message(prefix, content))
+            emit_message(client.block.current(), StoredMessage(prefix, content, client.login.database))
         elif (worker_side := client.replies.worker_side) is not None:
             worker_side.ask("wait", "emit_message", (False, prefix, content), {})
         else:
@@ -267,15 +267,12 @@ class SessionInformation:
             )
         return (yield from self.end_lsn())
 
-    def _message(self, prefix: str, content: bytes) -> StoredMessage:
-        return StoredMessage(prefix, content, self._client.login.database)
-
     def _commit_message(self, prefix: str, content: bytes, done: Done) -> None:
         """Commit a message in a separate transaction."""
         client = self._client
         services = client.services
         transaction = Transaction(services.view.store, services.view.snapshot, services.backend.next_transaction_id)
-        emit_message(transaction, self._message(prefix, content))
+        emit_message(transaction, StoredMessage(prefix, content, client.login.database, is_transactional=False))
         services.committer.propose(
             transaction,
             *client.block.commit.metadata(),

@@ -18,6 +18,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.compiler.partition_routing import bound_test, router
 from frontend.sql.compiler.row_writer import Row, RowWriter, row_writer
+from frontend.sql.executor.change_logging import begin_change
 from frontend.sql.executor.dml_errors import changed_by_routine
 from frontend.sql.plan import logical
 from frontend.transaction.transaction import Transaction
@@ -163,9 +164,17 @@ class PartitionWriter(RowWriter):
 
     def _insert_many(self, transaction: Transaction, rows: Sequence[Row], context: Context) -> int:
         batches: dict[Leaf, list[Row]] = {}
-        for row in rows:
-            leaf = self.leaf_for(row, context)
+        leaves = [self.leaf_for(row, context) for row in rows]
+        for leaf, row in zip(leaves, rows, strict=True):
             batches.setdefault(leaf, []).append(leaf.own(row))
+        if len(batches) > 1 and any(begin_change(transaction, leaf.target.table, context) for leaf in batches):
+            # The change log needs the rows in order. Their writes are first tried and discarded, to find any error.
+            for leaf, batch in batches.items():
+                leaf.writer.insert_many(cast("Transaction", _HeldWrites(transaction)), batch, context)
+            prepared = {leaf: iter(batch) for leaf, batch in batches.items()}
+            for leaf in leaves:
+                leaf.writer.store(transaction, next(prepared[leaf]), context)
+            return len(rows)
         holding = _HeldWrites(transaction)
         for leaf, batch in batches.items():
             leaf.writer.insert_many(cast("Transaction", holding), batch, context)

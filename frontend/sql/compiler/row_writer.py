@@ -41,6 +41,7 @@ from frontend.sql.compiler.expressions import is_atom, plain_function
 from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.executor import key_ranges
+from frontend.sql.executor.change_logging import begin_change, log_inserts, log_row
 from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.executor.key_types import part_column, row_key_columns
@@ -65,6 +66,7 @@ from frontend.types.registry import is_container, type_by_oid
 from frontend.types.representations import checked_encoder
 from storage.catalog.objects import Index, KeyPart, Table
 from storage.catalog.partitions import row_converter
+from storage.encoding.change_log import NEW_KEY
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
 from storage.optimizations import ENABLED
@@ -586,6 +588,28 @@ class _WriterSource:
         bound_index = self.module.bind(index, "index") if index is not None else "None"
         return f"raise {writer}.duplicate({bound_index}, {types!r}, {listed}, context, {key})"
 
+    # ── the change log ─────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _log(self, function: Function, arguments: str) -> None:
+        """Emit the call of `log_row` that precedes the write of a row, given its arguments from `kind` on."""
+        log, table = self.module.bind(log_row, "log_row"), self.module.bind(self.table, "table")
+        begin = self.module.bind(begin_change, "begin_change")
+        with function.block(f"if transaction.database.has_published and {begin}(transaction, {table}, context):"):
+            function.line(f"{log}(transaction, {table}, {arguments})")
+
+    def _log_update(self, function: Function, touched: frozenset[int], encode: str) -> None:
+        key_columns = sorted(touched.intersection(self.table.key_columns))
+        kind = KEY_UPDATE if key_columns or touched & self.writer.referable else UPDATE
+        same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in key_columns])
+        self._log(function, f"{kind}, key, {encode}(new), 0 if {same or True} else {NEW_KEY}")
+
+    def _log_inserts(self, function: Function, writes: str) -> None:
+        """Emit the logging of a batch, given the source of a `for` clause that assigns each `value` and `kind`."""
+        begin, log = self.module.bind(begin_change, "begin_change"), self.module.bind(log_inserts, "log_inserts")
+        table = self.module.bind(self.table, "table")
+        with function.block(f"if row_kind == {INSERT} and {begin}(transaction, {table}, context):"):
+            function.line(f"{log}(transaction, {table}, [value for {writes} if kind == {INSERT}])")
+
     # ── inserting ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def write_store(self, name: str) -> None:
@@ -601,6 +625,7 @@ class _WriterSource:
         puts = [(bound, *self._check_entry(function, bound)) for bound in self.writer.secondary]
         self._exclude(function, self.writer.secondary, "row, context")
         self._evaluate(function, self.writer.without_entries)
+        self._log(function, f"{INSERT}, b'', {encode}(row)")
         is_private = "" if self.table.row_key else ", True"  # No other transaction has the new row id.
         function.line(f"transaction.put(key, {encode}(row), {INSERT}{is_private})")
         for bound, entry, kind in puts:
@@ -780,6 +805,7 @@ class _WriterSource:
                 function.line(f"for item in {items}: entries[item + suffix] = (suffix, {ENTRY_PUT})")
                 self._add_list(function, bound, _with_suffix(items), "", "entries[write[0]] = write[1:]")
         function.line(f"transaction.meter.read += skipped * {ACCESS_BYTES_MIN}")  # as for lookups that find nothing
+        self._log_inserts(function, "value, kind in entries.values()")
         # A key that this transaction deleted earlier is not new, so the two kinds of write must be combined.
         with function.block("if writes and not writes.keys().isdisjoint(entries):"):
             function.line("put = transaction.put")
@@ -798,6 +824,7 @@ class _WriterSource:
             function.line(f"append((key, {encode}(row), row_kind))")
             self._append_entries(function, self.writer.secondary, self.writer.inverted)
             self._evaluate(function, self.writer.without_entries)
+        self._log_inserts(function, "_, value, kind in found")
         function.line("transaction.put_private(found)")
         function.finish("len(rows)")
 
@@ -820,6 +847,7 @@ class _WriterSource:
 
     def write_delete(self) -> None:
         function = self._function("delete", ["transaction", "key", "row", "context=None"])
+        self._log(function, f"{DELETE}, key, b''")
         function.line(f"transaction.put(key, b'', {DELETE})")
         if self.writer.secondary or self.writer.inverted:
             function.line("suffix = key[6:]")
@@ -892,6 +920,7 @@ class _WriterSource:
         for bound in concerned(self.writer.without_entries):
             with function.block(f"if {self._inputs_differ(bound)}:"):
                 self._evaluate(function, [bound], "new")
+        self._log_update(function, touched, encode)
         kind = self._update_kind(touched)
         if moves:
             with function.block("if new_key != key:"):

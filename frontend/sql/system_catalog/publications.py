@@ -22,49 +22,15 @@ from frontend.types.arrays import flatten
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     Index,
-    MaterializedView,
     Publication,
     PublishedRelation,
     Relation,
     Table,
-    is_temporary,
 )
 from storage.catalog.partitions import subtree
+from storage.catalog.publications import is_publishable, published_as
 
 # ── how a publication applies to a table ────────────────────────────────────────────────────────────────────────────
-
-
-def is_publishable(table: Table) -> bool:
-    """Check whether a publication can include the table.
-
-    PostgreSQL does not replicate unlogged tables, temporary tables or materialized views, so subscribers do not expect
-    them.
-    """
-    return not (table.unlogged or is_temporary(table.oid) or isinstance(table, MaterializedView))
-
-
-def publishes(publication: Publication, table: Table) -> bool:
-    """Check whether the publication includes the table: by name, by its schema, or FOR ALL TABLES."""
-    return is_publishable(table) and (
-        publication.all_tables
-        or any(entry.schema == table.schema for entry in publication.schemas)
-        or any(entry.table == table.oid for entry in publication.tables)
-    )
-
-
-def published_as(catalog: Catalog, publication: Publication, table: Table) -> list[Table]:
-    """Return the path from a table up to the one under whose name its changes are published, or [] if they are not.
-
-    A publication that includes a partitioned table includes its partitions.
-    """
-    path = [table]
-    while isinstance(parent := catalog.objects.get(path[-1].parent), Table):  # a stream also asks about dropped tables
-        path.append(parent)
-    while path and not publishes(publication, path[-1]):
-        path.pop()
-    if publication.via_root:
-        return path
-    return path[:1] if table.partition_key is None and is_publishable(table) else []
 
 
 def entry_of(publication: Publication, table: Table) -> PublishedRelation | None:

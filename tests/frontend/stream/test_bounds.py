@@ -59,7 +59,7 @@ ADD = f"ALTER TABLE t ADD v text DEFAULT {WIDE}"
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     with running(tmp_path_factory.mktemp("node"), retention_hours=1, journal_retention_hours=1) as node:
         with connect(node) as client:
-            client.execute("CREATE PUBLICATION p FOR ALL TABLES")
+            client.execute("CREATE PUBLICATION p")
         yield node
 
 
@@ -102,6 +102,8 @@ def read_until(peer: socket.socket, wanted: bytes) -> None:
 
 
 def replicate(node: Node, user: bytes) -> socket.socket:
+    with connect(node) as client:
+        client.execute("ALTER PUBLICATION p SET TABLE t")
     startup = message(b"_", b"\0\3\0\0user\0%b\0database\0postgres\0replication\0database\0\0" % user)[1:]
     peer = stalled(node.pg_port, startup)
     for command in (

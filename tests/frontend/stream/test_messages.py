@@ -112,7 +112,7 @@ def test_messages(parts: list[Part]) -> None:
     assert part_of(parts, 5).messages == [Message("a", b"first"), Message("b", b"\x00\xff")]
     others = [part.messages for part in parts if part.messages and not part.changes]
     assert others == [
-        [Message("now", b"stays")],
+        [Message("now", b"stays", is_transactional=False)],
         [Message("read only", b"as well")],
         [Message("rows", str(number).encode()) for number in range(1, 6)],
     ]

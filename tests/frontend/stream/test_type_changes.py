@@ -3,7 +3,8 @@
 Goal: every endpoint gets past every transaction, and shows values as their writer saw them.
 
 Method: run fixed and seeded random histories. Every written row gets a new number in its first column. The writer reads
-its rows back as text, binary and jsonb at the end of the transaction, or before it drops their table.
+its rows back as text, binary and jsonb at the end of the transaction, or before it drops their table. For a
+change log, it reads them after each statement.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import random
 import struct
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from io import BytesIO
 from itertools import count
 from typing import Any
@@ -125,19 +126,36 @@ def columns_of(writer: Connection, table: str) -> dict[str, str]:
     return dict(writer.execute(f"{query} AND attrelid = 'public.{table}'::regclass ORDER BY attnum").fetchall())
 
 
-def check(server: Server, writer: Connection, transactions: Iterable[Iterable[str]]) -> None:
+@contextmanager
+def published_late(writer: Connection, tables: str = "ALL TABLES") -> Iterator[None]:
+    """Run a transaction without a change log, as in an old journal: another session publishes just before COMMIT."""
+    with psycopg.connect(writer.info.dsn, autocommit=True) as other:
+        other.execute("DROP PUBLICATION p")
+        with writer.transaction():
+            yield
+            other.execute(f"CREATE PUBLICATION p FOR {tables}")
+
+
+def check(server: Server, writer: Connection, transactions: Iterable[Iterable[str]], is_logged: bool) -> None:
     """Run transactions on the table t, and compare the first appearance of each row at every endpoint."""
     seen: dict[str, dict[Any, Any]] = defaultdict(dict)
     start = int(writer.execute("SELECT pg_export_snapshot()").fetchall()[0][0].split("-")[1], 16)
+    written: dict[str, dict[Any, Any]] = defaultdict(dict)
     for statements in transactions:
-        with writer.transaction():
+        with writer.transaction() if is_logged else published_late(writer):
             for statement in statements:
                 print(statement)
                 if statement == "DROP TABLE t":
                     note_rows(writer, "t", seen)
                 writer.execute(statement)
+                if is_logged and statement.startswith(("INSERT", "UPDATE")):
+                    note_rows(writer, "t", written)
             note_rows(writer, "t", seen)
         print("COMMIT")
+    if is_logged:
+        seen["http"] = {number: row for number, row in written["http"].items() if number > 0}
+        for endpoint in ("text", "binary"):
+            seen[endpoint] = {number: row for number, row in written[endpoint].items() if number[0] not in b"-\xff"}
     writer.execute("INSERT INTO last DEFAULT VALUES; SET search_path = ''")
     for form in ("transaction", "debezium", "dsql"):
         rows = run(http_rows(server, database=writer.info.dbname, begin=str(start), format=form))
@@ -202,10 +220,11 @@ def random_transaction(writer: Connection, generator: random.Random) -> Iterator
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_histories(server: Server, writer: Connection, seed: int) -> None:
+@pytest.mark.parametrize("is_logged", [False, True])
+def test_random_histories(server: Server, writer: Connection, seed: int, is_logged: bool) -> None:
     generator = random.Random(seed)
     writer.execute(create(*generator.sample([*VALUES], 6)))
-    check(server, writer, [random_transaction(writer, generator) for _ in range(16)])
+    check(server, writer, [random_transaction(writer, generator) for _ in range(16)], is_logged)
 
 
 ADD, RENAME = "ALTER TYPE e ADD VALUE 'b'", "ALTER TYPE e RENAME VALUE 'a' TO 'z'"
@@ -221,20 +240,25 @@ HISTORIES = {
 
 
 @pytest.mark.parametrize("name", HISTORIES)
-def test_fixed_histories(server: Server, writer: Connection, name: str) -> None:
-    check(server, writer, HISTORIES[name])
+@pytest.mark.parametrize("is_logged", [False, True])
+def test_fixed_histories(server: Server, writer: Connection, name: str, is_logged: bool) -> None:
+    check(server, writer, HISTORIES[name], is_logged)
 
 
 def test_a_type_that_is_altered_and_dropped_does_not_block_a_slot(writer: Connection) -> None:
     writer.execute(create(*"ec"))
-    writer.execute(f"{ADD}; {insert(*'ec')}; DROP TABLE t; {DROP_TYPES}")
+    with published_late(writer):
+        writer.execute(f"{ADD}; {insert(*'ec')}; DROP TABLE t; {DROP_TYPES}")
     assert [row[1] for binary in (False, True) for _, row in pgoutput(writer, binary=binary)] == [b"a"] * 2
 
 
 def test_old_rows_pass_the_old_row_filter(writer: Connection) -> None:
     writer.execute(f"{create('int')}; DROP PUBLICATION p; CREATE PUBLICATION p FOR TABLE t WHERE (id > 1)")
     writer.execute("INSERT INTO t VALUES (1), (2)")
-    writer.execute("ALTER TABLE t RENAME id TO k; ALTER TABLE t ALTER v0 TYPE text; INSERT INTO t VALUES (3)")
+    writer.execute(  # The table has no change log while it is outside the publication.
+        "ALTER PUBLICATION p DROP TABLE t; ALTER TABLE t RENAME id TO k; ALTER TABLE t ALTER v0 TYPE text; "
+        "INSERT INTO t VALUES (3); ALTER PUBLICATION p ADD TABLE t WHERE (k > 1)"
+    )
     assert [kind + row[0] for kind, row in pgoutput(writer)] == [b"I2", b"D2", b"I2", b"I3"]
 
 
@@ -244,7 +268,8 @@ def test_old_rows_of_a_partition_have_the_old_types_of_its_root(writer: Connecti
     for number in (1, 2, 3):
         writer.execute(f"CREATE TABLE t{number} PARTITION OF t FOR VALUES IN ({number})")
     writer.execute("INSERT INTO t VALUES (1, 'a'), (2, 'a'), (3, 'a'); DROP TABLE t2; ALTER TABLE t ADD v1 int")
-    writer.execute("ALTER TABLE t ALTER v0 TYPE int USING 7; UPDATE t SET v0 = 8 WHERE id = 1")
+    with published_late(writer, "ALL TABLES WITH (publish_via_partition_root)"):
+        writer.execute("ALTER TABLE t ALTER v0 TYPE int USING 7; UPDATE t SET v0 = 8 WHERE id = 1")
     assert [kind + row[0] + row[1] for kind, row in pgoutput(writer)] == [b"I1a", b"I2a", b"I3a", b"D1a", b"I18"]
 
 

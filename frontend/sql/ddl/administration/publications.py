@@ -32,7 +32,8 @@ from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.sql.system_catalog import registry
-from frontend.sql.system_catalog.publications import bound_filter, is_publishable
+from frontend.sql.system_catalog.publications import bound_filter
+from storage.catalog.databases import NO_DATABASE
 from storage.catalog.objects import (
     PG_CATALOG_OID,
     SYS_SCHEMA_OID,
@@ -46,6 +47,7 @@ from storage.catalog.objects import (
     is_temporary,
 )
 from storage.catalog.partitions import with_descendants
+from storage.catalog.publications import is_publishable
 
 
 class _Named(NamedTuple):
@@ -83,6 +85,8 @@ def create_publication(environment: DdlEnvironment, node: ast.CreatePublication)
     _check_column_lists(environment, node.name, tables, bool(schemas))
     publication = _with_tables(environment, publication, tables, again=True)
     _put(environment, _with_schemas(environment, publication, schemas, again=True))
+    if environment.transaction.database is not NO_DATABASE:
+        environment.transaction.database.has_published = True  # for the rest of this transaction
     return "CREATE PUBLICATION"
 
 

@@ -29,6 +29,7 @@ from frontend.sql.ddl.lock_levels import FOREIGN_KEY_LEVEL
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.sorted_writes import DuplicateKey, SortedWrites
 from frontend.sql.deparse.stored_text import key_names
+from frontend.sql.executor.change_logging import begin_change
 from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
@@ -330,6 +331,7 @@ def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: boo
         only_moves: PostgreSQL would not rewrite the table for this operation, so an index whose build failed stays
             invalid.
     """
+    begin_change(environment.transaction, table, environment.context)  # A change log cannot begin after the rewrite.
     low = keys.prefix(table.storage, 0)
     writes = environment.transaction.writes
     changed = any(kind != MOVED and key.startswith(low) for key, (_, kind) in writes.items())

@@ -15,10 +15,12 @@ from frontend.sql.ddl.environment import DdlEnvironment, Steps, executes
 from frontend.sql.ddl.lock_levels import level_of
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.ddl.table_parts.sequences import restarted
+from frontend.sql.executor.change_logging import log_truncate
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table
 from storage.catalog.partitions import ancestors, with_descendants
+from storage.encoding.change_log import CASCADE, RESTART_IDENTITY
 
 
 @executes(ast.Truncate)
@@ -65,6 +67,8 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
     queue = EventQueue()
     with environment.transaction.using(frozenset(chosen)):
         firings = [_begin_triggers(environment, table, queue) for table in chosen.values() if table.triggers]
+        flags = CASCADE * node.cascade | RESTART_IDENTITY * node.restart_identity
+        log_truncate(environment.transaction, chosen.values(), environment.context, flags)
         _empty(environment, list(chosen), [sequence.oid for sequence in owned])
         for firing in firings:
             firing.end()
