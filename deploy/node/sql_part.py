@@ -61,6 +61,7 @@ from frontend.sql.dsql.rules import MESSAGE_BYTES
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
 from frontend.stream.tail import JournalTailer
 from frontend.types.collations import check_locale_name, initial_locale
+from frontend.types.streamed_size import set_row_limit
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
@@ -272,6 +273,7 @@ class SqlPart(ABC):
             always=not config.execution.slice_ms_max,
             transaction_ids=transaction_ids,
         )
+        set_row_limit(config.limits.memory_bytes // VALUE_SHARE)
         if workers.enabled:
             large_values.enable_size_checks(
                 CallWorkers(workers, view, self.context.memory.free_bytes),

@@ -20,6 +20,7 @@ import msgspec
 
 from deploy import VERSION
 from deploy.node.sql_part import SqlPart
+from deploy.service.kinesis_fragments import split_record
 from deploy.service.streams import Credentials, Stream, StreamError
 from frontend.http.webhook_delivery import MESSAGE_BYTES, RETRY_SECONDS, WebhookSender
 from frontend.stream.cursors import Cursor
@@ -31,8 +32,8 @@ from frontend.wire.auth.sigv4 import sign_request
 logger = logging.getLogger(__name__)
 
 RECORDS_MAX = 500
-RECORD_BYTES = (1_000_000, 10 << 20)
-"""The (lowest, highest) limit that a Kinesis stream can have on the size of a record."""
+RECORD_BYTES = (1_000_000, 9 << 20)
+"""The size of a record that every Kinesis stream accepts, and the size above which DSQL splits a record."""
 _ERRORS_BY_PREFIX: dict[str, StreamError] = {
     "ProvisionedThroughputExceeded": "KINESIS_THROUGHPUT_EXCEEDED",
     "LimitExceeded": "KINESIS_THROUGHPUT_EXCEEDED",
@@ -118,10 +119,18 @@ class KinesisSender(WebhookSender):
                 break
             batch.append(line)
             size += len(line)
-        if size > RECORD_BYTES[1]:
-            raise _Refused("KINESIS_OVERSIZE_RECORD", f"a record has {size} bytes")
         records = [{"Data": line, "PartitionKey": secrets.token_hex(8)} for line in batch]
-        results = await self._call("PutRecords", {"Records": records}, max(map(len, batch)))
+        longest = max(batch, key=len)
+        try:
+            if len(longest) > RECORD_BYTES[1]:
+                raise _Refused("KINESIS_OVERSIZE_RECORD", f"a record has {len(longest)} bytes")
+            results = await self._call("PutRecords", {"Records": records}, len(longest))
+        except _Refused as error:
+            if error.code != "KINESIS_OVERSIZE_RECORD":
+                raise
+            left.remove(longest)
+            left.extendleft(reversed(await split_record(longest)))
+            return
         if len(results) != len(batch):
             raise _Refused("INTERNAL_ERROR", f"Kinesis has answered for {len(results)} of {len(batch)} records")
         if all(each.error_code for each in results):

@@ -70,10 +70,13 @@ class Definition(NamedTuple):
     """A change stream record of a table's schema, which is valid starting with the transaction that contains it.
 
     `is_dropped` means that the transaction drops the table, which still exists for all of that transaction's changes.
+    `previous` is the version before the transaction. `has_left` means that the consumer's names no longer select it.
     """
 
     relation: StreamedRelation
     is_dropped: bool
+    previous: StreamedRelation | None = None
+    has_left: bool = False
 
 
 class Part(msgspec.Struct):

@@ -34,7 +34,7 @@ import msgspec
 
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
+from frontend.stream.relations import KeyOnly, PartialRow, Relations, StreamedRelation
 from frontend.transaction.temporary import own_versions
 from frontend.types.collators import collator_of, equality_key
 from journal.event import JOURNAL_ONLY, Event, Write, WriteKind
@@ -112,6 +112,7 @@ class Decoder:
         known: Table metadata from another decoder, for reuse.
         beyond_history: Also decode events older than the oldest timestamp that the storage view can still read. Their
             before-images are None or contain only the primary key, and they use the table schemas as of that timestamp.
+            This is for queries, which also get complete rows of any size.
         is_net: Ignore the change log, and report the net effect on the rows of published tables too.
         pause: Called between reads from storage, whose cost is unknown. It may suspend the decoder, as a read may.
     """
@@ -305,14 +306,21 @@ class Decoder:
 
     # ── Rows ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _row(self, relation: StreamedRelation, stored: bytes) -> list[Any]:
+        """Decode a row, and add its size to the current part."""
+        if self._beyond_history:
+            row, size_bytes = relation.decode(stored), len(stored) + relation.extra_bytes
+        else:
+            row, size_bytes = relation.read(stored)
+        self._part_bytes += size_bytes
+        return row
+
     def _change(self, relation: StreamedRelation, write: Write, commit_ts: int, lsn: int) -> Change:
         key, value, kind = write
-        if value:
-            self._part_bytes += len(value) + relation.extra_bytes
         if kind in (_WRITE_INSERT, _WRITE_MOVED):
-            return Change(lsn, INSERT, relation, None, relation.decode(value))
+            return Change(lsn, INSERT, relation, None, self._row(relation, value))
         if kind == _WRITE_UPDATE and not (self.before_images or relation.is_full):
-            return Change(lsn, UPDATE, relation, None, relation.decode(value))
+            return Change(lsn, UPDATE, relation, None, self._row(relation, value))
         self._pause()
         try:
             stored = self._old_rows.get(key, commit_ts)
@@ -321,14 +329,11 @@ class Decoder:
                 raise
             if kind == _WRITE_DELETE:
                 return Change(lsn, DELETE, relation, self._key_only(relation, key), None)
-            return Change(lsn, UPDATE, relation, None, relation.decode(value))
-        before = None
-        if stored is not None:
-            self._part_bytes += len(stored) + relation.extra_bytes
-            before = relation.decode(stored)
+            return Change(lsn, UPDATE, relation, None, self._row(relation, value))
+        before = None if stored is None else self._row(relation, stored)
         if kind == _WRITE_DELETE:
             return Change(lsn, DELETE, relation, before, None)
-        return Change(lsn, UPDATE if before is not None else INSERT, relation, before, relation.decode(value))
+        return Change(lsn, UPDATE if before is not None else INSERT, relation, before, self._row(relation, value))
 
     def _logged_change(
         self, value: bytes, tables: _LoggedTables, commit_ts: int, lsn: int
@@ -346,8 +351,7 @@ class Decoder:
         if isinstance(record, TruncateRecord):
             return Change(lsn, TRUNCATE, relation, None, None, flags), lsn + 1
         if record.old:
-            self._part_bytes += len(value) + 2 * relation.extra_bytes
-            before, after = relation.decode(record.old), relation.decode(record.new) if record.new else None
+            before, after = self._row(relation, record.old), self._row(relation, record.new) if record.new else None
             return Change(lsn, UPDATE if record.new else DELETE, relation, before, after, flags), lsn + 1
         # A row filter that existed only within the transaction needs the old row too.
         kind = _WRITE_KEY_UPDATE if record.kind == _WRITE_UPDATE and relation.written_in else record.kind
@@ -394,8 +398,7 @@ class Decoder:
                 if stored is None:
                     yield None
                 elif lsn < reserved_lsn:
-                    self._part_bytes += len(stored) + relation.extra_bytes
-                    yield Change(lsn, DELETE, relation, relation.decode(stored), None)
+                    yield Change(lsn, DELETE, relation, self._row(relation, stored), None)
                     lsn += 1
                 else:  # A cursor beyond the event would skip later transactions.
                     yield Change(lsn, TRUNCATE, relation, None, None, LAST_TABLE)
@@ -481,7 +484,9 @@ class Decoder:
                 if self._beyond_history:
                     return False
                 raise
-            old, after = None if before is None else relation.decode(before), relation.decode(value)
+            old, after = None if before is None else relation.read(before)[0], relation.read(value)[0]
+            if isinstance(old, PartialRow) or isinstance(after, PartialRow):
+                return True
             for place, key_of in enumerate(key_functions):
                 if old is not None:
                     held[place, key_of(old)] = key
@@ -640,7 +645,9 @@ class _Survey:
         if self.after is self.before:
             return []
         old, new = self.before.by_oid, self.after.by_oid
-        changed = [Definition(relation, False) for oid, relation in new.items() if old.get(oid) is not relation]
+        changed = [
+            Definition(relation, False, old.get(oid)) for oid, relation in new.items() if old.get(oid) is not relation
+        ]
         return changed + [Definition(relation, True) for oid, relation in old.items() if oid not in new]
 
     def truncated(self) -> list[StreamedRelation]:

@@ -111,10 +111,10 @@ class LineEncoder:
             return self._changes.encode(part, changes, messages, (), first, is_begun=is_begun)
         if not (changes or messages or definitions or part.more or part.number):
             return ()
-        if part.more or part.number or selection.has_hidden_columns:
+        if part.more or part.number or selection.has_hidden_columns or definitions:
             return self._changes.encode(part, changes, messages, definitions)
-        everything = len(changes) == len(part.changes) and len(definitions) == len(part.definitions)
-        chosen = None if everything else (*[change.lsn for change in changes], *[each[0].oid for each in definitions])
+        everything = len(changes) == len(part.changes)
+        chosen = None if everything else tuple([change.lsn for change in changes])
         key = (self._form, chosen, len(messages))
         lines: Sequence[Line] | None = part.encoded.get(key)
         if lines is None:
@@ -293,6 +293,8 @@ def _plain_change(change: Change, encoders: ObjectEncoders, catalog: Catalog) ->
 def _defined(definition: Definition) -> dict[str, Any]:
     relation = definition.relation
     fields: dict[str, Any] = {"table": table_name(relation), "oid": relation.oid}
+    if definition.has_left:
+        return {**fields, "left": True}
     if definition.is_dropped:
         return {**fields, "dropped": True}
     fields["columns"] = [{"name": column.name, "type": _type_name(relation, column)} for column in relation.columns]

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from frontend.stream.relations import StreamedRelation
+from frontend.stream.relations import OMITTED, PartialRow, StreamedRelation
 from frontend.stream.text import value_text
 from frontend.types import oids
 from frontend.types.datetime import (
@@ -80,17 +80,26 @@ class ObjectEncoders:
 
 def _object_encoder(relation: StreamedRelation, mapping: Mapping, catalog: Catalog, identity: bool) -> ObjectEncoder:
     converters: dict[str, Any] = {"ENCODE": _encode, "MASKS": relation.masks}
+    columns = [column for column in relation.columns if not identity or column.number in relation.identity]
+
+    def encode_partial(row: PartialRow) -> bytes:
+        omitted = {column.number: column.name for column in columns if row[column.number - 1] is OMITTED}
+        rest = _object_encoder(relation.without(omitted, relation.masks), mapping, catalog, identity)(row.with_nulls())
+        if not omitted:
+            return rest
+        return b'{"__omitted":%b%b%b' % (_encode([*omitted.values()]), b"" if rest == b"{}" else b",", rest[1:])
+
+    converters |= {"PartialRow": PartialRow, "encode_partial": encode_partial}
     fields = []
-    for column in relation.columns:
-        if identity and column.number not in relation.identity:
-            continue
+    for column in columns:
         place = column.number - 1
         value = f"MASKS[{column.number}](row[{place}])" if column.number in relation.masks else f"row[{place}]"
         if converter := value_converter(column.type, mapping, catalog):
             converters[f"C{place}"] = converter
             value = f"None if (v := {value}) is None else C{place}(v)"
         fields.append(f"{column.name!r}: {value}")
-    source = f"def encode(row):\n    return ENCODE({{{', '.join(fields)}}})\n"
+    source = "def encode(row):\n    if type(row) is PartialRow: return encode_partial(row)\n"
+    source += f"    return ENCODE({{{', '.join(fields)}}})\n"
     exec(compile(source, f"<JSON of {relation.oid}>", "exec"), converters)
     encode: ObjectEncoder = converters["encode"]
     return encode

@@ -22,10 +22,12 @@ from typing import NamedTuple
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Message, Operation, Part, Row
+from frontend.stream.cursors import format_lsn
 from frontend.stream.privileges import Permission, without_unchecked_rows
-from frontend.stream.publications import Publications, PublishedTable
-from frontend.stream.relations import StreamedRelation
+from frontend.stream.publications import Filter, Publications, PublishedTable
+from frontend.stream.relations import OMITTED, PartialRow, StreamedRelation
 from frontend.stream.text import value_encoder
+from frontend.wire.codec.messages import notice_response
 from frontend.wire.codec.row_encoder import TupleEncoder, compile_tuple_encoder
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Table
@@ -252,7 +254,7 @@ class PgOutput:
                     lsn, operation, relation, before, after, _ = change = encoding.to_root(change)
                     if before is not None and part.catalogs_before is not None:
                         roots[partition] = relation
-                if encoding.is_plain and before is None and after is not None:
+                if encoding.is_plain and before is None and type(after) is list:
                     data = (encoding.update if operation == UPDATE else encoding.insert) + encoding.encode(after)
                 elif encoding.table is None:
                     continue
@@ -262,8 +264,12 @@ class PgOutput:
                     truncated.append(change)
                     data = b""
                 else:
+                    table, encode = encoding.table, encoding.encode
+                    if type(after) is PartialRow or type(before) is PartialRow:
+                        append(_omission_warning(change))
+                        table, encode = _for_partial_rows(table, encode)
                     try:
-                        data = self._change(change, encoding.table, encoding.encode)
+                        data = self._change(change, table, encode)
                     except SqlError:  # The error of a row filter may quote any column.
                         self._permission.require(relation, tuple([each.number for each in relation.columns]), part)
                         raise
@@ -323,7 +329,10 @@ class PgOutput:
         convert = row_converter(relation.table, table) or list
 
         def to_root(change: Change) -> Change:
-            before, after = [None if row is None else convert(row) for row in (change.before, change.after)]
+            before, after = [
+                None if row is None else PartialRow(convert(row)) if type(row) is PartialRow else convert(row)
+                for row in (change.before, change.after)
+            ]
             return change._replace(relation=root, before=before, after=after)
 
         encoding = self._encodings.get(root) or self._prepare_table(root, chosen, part)
@@ -362,6 +371,31 @@ class PgOutput:
         types = [(number - 1, relation.table.columns[number - 1].type) for number in numbers]
         code = self._format
         return compile_tuple_encoder([(place, oid, code, value_encoder(oid, code, catalog)) for place, oid in types])
+
+
+def _omission_warning(change: Change) -> bytes:
+    name = f"{change.relation.schema}.{change.relation.name}"
+    message = f'the change to table "{name}" at {format_lsn(change.lsn)} has values that are too large to be sent'
+    return notice_response(SqlError("01000", message, severity="WARNING"))
+
+
+def _for_partial_rows(table: PublishedTable, encode: TupleEncoder) -> tuple[PublishedTable, TupleEncoder]:
+    """Adapt filters and an encoder to omitted values. They count as NULL, and are sent like unchanged TOAST values."""
+
+    def encode_partial(row: Row) -> bytes:
+        data = bytearray(encode(PartialRow(row).with_nulls()))
+        place = 2
+        for number in table.columns:
+            if row[number - 1] is OMITTED:
+                data[place] = ord("u")
+            place += 1 if data[place] in b"nu" else 5 + int.from_bytes(data[place + 1 : place + 5])
+        return bytes(data)
+
+    def adapt(test: Filter | None) -> Filter | None:
+        return None if test is None else lambda row: test(PartialRow(row).with_nulls())
+
+    inserts, updates, deletes = map(adapt, (table.insert_filter, table.update_filter, table.delete_filter))
+    return table._replace(insert_filter=inserts, update_filter=updates, delete_filter=deletes), encode_partial
 
 
 def _types(relation: StreamedRelation, numbers: tuple[int, ...], time: int) -> bytes:
@@ -410,17 +444,20 @@ def empty_transaction(end_lsn: int, time_us: int) -> bytes:
     return begin + _framed(end_lsn, time, _COMMIT(b"C", 0, commit_lsn, end_lsn, time))
 
 
-def messages_of(data: bytes, txid: int) -> Iterator[tuple[int, int, bytes]]:
+def messages_of(data: bytes, txid: int, warn: Callable[[str], None]) -> Iterator[tuple[int, int, bytes]]:
     """Split encoded pgoutput CopyData messages into (LSN, transaction ID, pgoutput message) tuples.
 
-    A Relation message gets the LSN of the message that follows it.
+    A Relation message gets the LSN of the message that follows it. The text of a warning is passed to `warn`.
     """
     place, end = 0, len(data)
     pending: list[bytes] = []
     while place < end:
         length, lsn = _XLOG_HEAD(data, place)
         message = data[place + 1 + _XLOG_DATA_BYTES : place + 1 + length]
-        place += 1 + length
+        start, place = place, place + 1 + length
+        if data.startswith(b"N", start):
+            warn(data[start + 5 : place].partition(b"\0M")[2].partition(b"\0")[0].decode())
+            continue
         pending.append(message)
         if lsn:
             yield from ((lsn, txid, each) for each in pending)

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.types.registry import type_by_oid
+from frontend.types.streamed_size import RowLimit
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Column, Domain, Index, MaterializedView, Table, UserType
@@ -20,6 +21,17 @@ Mask = Callable[[Any], Any]
 
 class KeyOnly(list[Any]):
     """A row of which only the primary key is known."""
+
+
+OMITTED = object()
+
+
+class PartialRow(list[Any]):
+    """A row that is too large to be sent (`frontend.types.streamed_size`), in which some values are `OMITTED`."""
+
+    def with_nulls(self) -> list[Any]:
+        """Return the row with NULL for the omitted values."""
+        return [None if value is OMITTED else value for value in self]
 
 
 class StreamedType(NamedTuple):
@@ -105,12 +117,23 @@ class StreamedRelation:
             index.predicate is not None or not index.immediate for index in secondary
         )
         self.decode = table_decoder(table.columns)
+        self._limit = RowLimit(table)
         self.extra_bytes = sum([len(column.name) + len(column.missing or b"") for column in table.columns])
         self.types = _types_of(table, catalog)
         self.encoders: dict[Any, Any] = {}
         self.masks: dict[int, Mask] = {}
         self.written_in: Catalog | None = None
         self.checked_in: tuple[Catalogs, ...] = ()
+
+    def read(self, stored: bytes) -> tuple[list[Any], int]:
+        """Decode a row for a consumer, as a `PartialRow` if it is too large. Return it with its size in bytes."""
+        if self._limit.is_small(stored):
+            return self.decode(stored), len(stored) + self.extra_bytes
+        stored, size_bytes, omitted = self._limit.fit(stored)
+        row = self.decode(stored)
+        for column in omitted:
+            row[column.number - 1] = OMITTED
+        return PartialRow(row) if omitted else row, size_bytes + sum([len(column.name) for column in self.columns])
 
     def is_among(self, names: Collection[tuple[str, str]]) -> bool:
         """Check whether the (schema, name) pairs include the table, or a table that it is a partition of."""
@@ -184,4 +207,4 @@ class Relations:
         self.by_prefix = {relation.prefix: relation for relation in self.by_oid.values()}
 
 
-SUSPENDABLE.add(Relations.__init__)
+SUSPENDABLE.add(Relations.__init__, StreamedRelation.read)

@@ -153,11 +153,19 @@ class Selection:
     def definitions(self, part: Part) -> list[Definition]:
         """Return the table definitions in `part`, omitting those that the consumer may not see."""
         found = []
-        for relation, is_dropped in part.definitions:
+        for relation, is_dropped, previous, _ in part.definitions:
             catalogs = part.catalogs_before if is_dropped else part.catalogs
             if self.shows(relation) and (visible := self._at(relation, (catalogs,))):
                 found.append(Definition(visible, is_dropped))
+            elif previous is not None and self._has_left(previous, relation, part):
+                found.append(Definition(previous, False, has_left=True))
         return found
+
+    def _has_left(self, previous: StreamedRelation, relation: StreamedRelation, part: Part) -> bool:
+        """Check whether a requested table that the role could read has been renamed, moved or detached."""
+        if self._tables is None or relation.is_among(self._tables) or not previous.is_among(self._tables):
+            return False
+        return self._at(previous, (part.catalogs_before,)) is not None
 
     def messages(self, part: Part) -> list[Message]:
         """Return the logical messages in `part` that the consumer receives."""

@@ -75,11 +75,16 @@ class TableSnapshot:
             low = self._key + _BEHIND_KEY if self._key else relation.prefix
             scan = view.store.scan(low, keys.successor(relation.prefix), self._commit_ts)
         rows: list[tuple[bytes, Row]] = []
-        size_bytes, count = 0, 1
+        size_bytes, count, is_cut = 0, 1, False
         while not scan.done and len(rows) < ROWS_MAX and size_bytes < BYTES_MAX:
             pairs = scan.fetch(min(count, ROWS_MAX - len(rows)))
-            rows += [(key, relation.decode(value)) for key, value in pairs]
-            size_bytes += sum([len(value) + relation.extra_bytes for _, value in pairs])
+            for key, value in pairs:
+                if size_bytes > BYTES_MAX:  # The next call reads the other rows again.
+                    is_cut = True
+                    break
+                row, row_bytes = relation.read(value)
+                rows.append((key, row))
+                size_bytes += row_bytes
             count *= 2
             if count > 8 and time.monotonic() - began > STEP_SECONDS:  # Even a busy node sends a few rows together.
                 break
@@ -87,6 +92,8 @@ class TableSnapshot:
             raise HistoryRemoved(view.horizon)
         if rows:
             self._key = rows[-1][0]
+        if is_cut:
+            return relation, rows
         if scan.done:
             self._left.pop()
             self._key = b""

@@ -183,6 +183,7 @@ class SlotFunctions:
             permission=permission,
         )
         rows: list[ChangeRow] = []
+        warn = partial(context.notice, "01000", severity="WARNING")
         counters = self._slots.counters[slot.name]
         reached, is_silent, used = slot.confirmed_lsn, True, 0
         last = await waiting.call(position_at_lsn, tail.log, end) - 1
@@ -197,7 +198,7 @@ class SlotFunctions:
                         return rows, slot.confirmed_lsn if is_silent else reached
                     data = await waiting.call(output.encode, part)  # A row filter may have to wait.
                     counters.byte_count += len(data)
-                    for row in pgoutput.messages_of(data, part.txid & 0xFFFFFFFF):
+                    for row in pgoutput.messages_of(data, part.txid & 0xFFFFFFFF, warn):
                         rows.append(row)
                         used += size_of(row) + ELEMENT_BYTES
                     check_memory_limit(used)

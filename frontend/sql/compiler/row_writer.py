@@ -64,6 +64,7 @@ from frontend.transaction.write_buffer import (
 )
 from frontend.types.registry import is_container, type_by_oid
 from frontend.types.representations import checked_encoder
+from frontend.types.streamed_size import RowLimit
 from storage.catalog.objects import Index, KeyPart, Table
 from storage.catalog.partitions import row_converter
 from storage.encoding.change_log import NEW_KEY
@@ -184,6 +185,11 @@ class RowWriter:
         Table rewrites pass MOVED. It does not check exclusion constraints (see `stores_batches`).
         """
         return self._variant(_WriterSource.write_insert_many)
+
+    @cached_property
+    def streamed_limit(self) -> RowLimit:
+        """Return the limit on the size of rows that applies while the table is published."""
+        return RowLimit(self.table)
 
     def _variant(self, write: Callable[..., None], *arguments: Hashable) -> Callable[..., Any]:
         """Return the function that a method of `_WriterSource` generates, compiling it on first use."""
@@ -597,18 +603,22 @@ class _WriterSource:
         with function.block(f"if transaction.database.has_published and {begin}(transaction, {table}, context):"):
             function.line(f"{log}(transaction, {table}, {arguments})")
 
+    def _within_limit(self, encoded: str) -> str:
+        return f"{self.module.bind(self.writer, 'writer')}.streamed_limit.require({encoded})"
+
     def _log_update(self, function: Function, touched: frozenset[int], encode: str) -> None:
         key_columns = sorted(touched.intersection(self.table.key_columns))
         kind = KEY_UPDATE if key_columns or touched & self.writer.referable else UPDATE
         same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in key_columns])
-        self._log(function, f"{kind}, key, {encode}(new), 0 if {same or True} else {NEW_KEY}")
+        self._log(function, f"{kind}, key, {self._within_limit(f'{encode}(new)')}, 0 if {same or True} else {NEW_KEY}")
 
     def _log_inserts(self, function: Function, writes: str) -> None:
         """Emit the logging of a batch, given the source of a `for` clause that assigns each `value` and `kind`."""
         begin, log = self.module.bind(begin_change, "begin_change"), self.module.bind(log_inserts, "log_inserts")
         table = self.module.bind(self.table, "table")
         with function.block(f"if row_kind == {INSERT} and {begin}(transaction, {table}, context):"):
-            function.line(f"{log}(transaction, {table}, [value for {writes} if kind == {INSERT}])")
+            row = self._within_limit("value")
+            function.line(f"{log}(transaction, {table}, [{row} for {writes} if kind == {INSERT}])")
 
     # ── inserting ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -625,7 +635,7 @@ class _WriterSource:
         puts = [(bound, *self._check_entry(function, bound)) for bound in self.writer.secondary]
         self._exclude(function, self.writer.secondary, "row, context")
         self._evaluate(function, self.writer.without_entries)
-        self._log(function, f"{INSERT}, b'', {encode}(row)")
+        self._log(function, f"{INSERT}, b'', {self._within_limit(f'{encode}(row)')}")
         is_private = "" if self.table.row_key else ", True"  # No other transaction has the new row id.
         function.line(f"transaction.put(key, {encode}(row), {INSERT}{is_private})")
         for bound, entry, kind in puts:

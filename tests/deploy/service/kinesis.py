@@ -128,7 +128,7 @@ class Target:
 
     def await_rows(self, *wanted: int) -> set[int]:
         """Wait for the rows with these values of `id`, and return all values that have arrived."""
-        while not (found := {each["after"]["id"] for each in self.records() if each["after"]}).issuperset(wanted):
+        while not (found := {each["after"]["id"] for each in self.records() if each.get("after")}).issuperset(wanted):
             time.sleep(0.2)
         return found
 

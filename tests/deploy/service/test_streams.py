@@ -181,7 +181,11 @@ def test_no_sql_hides_a_change_from_the_stream(service: Service, aws: Aws) -> No
     found = [f"{each['op']} {each['source']['db']}" for each in target.records()]
     assert found == ["c postgres", "c other", "u other", "t other", "c postgres"]
     run(service, cluster, "INSERT INTO t VALUES (5, repeat(chr(1), 2000000))")
-    await_status(dsql, stream, "IMPAIRED", "KINESIS_OVERSIZE_RECORD")
+    run(service, cluster, "INSERT INTO t VALUES (6)")
+    target.await_rows(6)
+    main, *fragments, _ = target.records()[len(found) :]
+    assert main["chunked"]["after"]["total_fragments"] == len(fragments)
+    assert [*json.loads("".join([each["data"] for each in fragments])).values()][:2] == [5, "\1" * 2000000]
     dsql.delete_stream(**ids(stream))
 
 

@@ -238,7 +238,7 @@ def test_a_stream_of_large_rows_is_preempted(node: WatchedNode, start: str) -> N
 
 @soak
 @pytest.mark.parametrize("reader", ["stream", "index job"])
-def test_a_row_that_grows_when_decoded_fails_only_its_reader(reader: str) -> None:
+def test_a_row_that_grows_when_decoded_does_not_affect_other_sessions(reader: str) -> None:
     with closing(WatchedNode()) as node, ThreadPoolExecutor() as threads:
         node.session.execute(
             "CREATE TYPE c AS (a int); CREATE TABLE padded AS SELECT 1 AS id, array_fill(ROW(1)::c, '{150000}');"
@@ -247,11 +247,11 @@ def test_a_row_that_grows_when_decoded_fails_only_its_reader(reader: str) -> Non
 
         def read() -> bytes:
             with urlopen(f"http://127.0.0.1:{node.server.http_port}/v1/stream?tables=padded&snapshot=true") as response:
-                return bytes(response.read())
+                return next(bytes(line) for line in response if b"heartbeat" not in line)
 
         if reader == "stream":
             node.watch(reading := threads.submit(read), 600)
-            assert b"53200" in reading.result()
+            assert b'{"__omitted":["array_fill"],"id":1}' in reading.result()
         else:
             assert node.run("CREATE INDEX CONCURRENTLY ON padded (id)", 600_000) == "53200"
         assert node.run("DROP TABLE padded", 60_000) == ""

@@ -280,7 +280,7 @@ def test_replication_waits_for_its_consumer_and_can_be_preempted(
             assert peer.recv(1 << 20)
         client.execute("SELECT pg_sleep(0.2)")
         assert len(calls) < 10
-    assert all(isinstance(waiter, Job) and not part.encoded for waiter, part in calls)
+    assert all(isinstance(waiter, Job) and part.size_bytes > 300 * 16383 for waiter, part in calls)
 
 
 def test_webhook_messages_end_by_their_length(client: psycopg.Connection[Any]) -> None:
