@@ -32,6 +32,13 @@ _LOCALE = """
 SELECT coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text)
 FROM pg_database d WHERE datname = current_database()
 """
+RECOMPUTED = f"""
+SELECT format('generated column %s.%I', c.oid::regclass, attname)
+FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace
+WHERE attgenerated = 's' AND NOT attisdropped AND relkind = 'r' AND {USER_SCHEMAS}
+UNION ALL SELECT 'materialized view ' || oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY 1
+"""
+"""Lists the stored values of the source that Boreal computes again."""
 _EXISTING = "These objects already exist in Boreal. Unless an earlier import has completed here, use an empty database."
 
 
@@ -86,6 +93,12 @@ _CATALOG_CHECKS = (
         Severity.NOTE,
         "Materialized views are refreshed during the cut-over, which takes that much longer.",
         "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY 1",
+    ),
+    (
+        Severity.NOTE,
+        "These values are computed again, and not compared. They change if a function has been replaced since they "
+        "were stored, if their session had other settings, or if a view is out of date.",
+        RECOMPUTED,
     ),
     (
         Severity.NOTE,

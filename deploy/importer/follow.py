@@ -17,7 +17,7 @@ from deploy.importer.pgoutput import Begin, Change, Commit, Keepalive, Message, 
 from deploy.importer.pgoutput import Values as StreamedValues
 from deploy.importer.progress import Position, ProgressStore
 from deploy.importer.schema import Published, Table
-from deploy.importer.sessions import START_OVER, ImportFailure, Session, error_text, literal
+from deploy.importer.sessions import START_OVER, ImportFailure, Session, computing, error_text, literal
 
 BATCH_CHANGES_MAX = 20_000
 BATCH_SECONDS = 0.2
@@ -89,7 +89,7 @@ class NetChanges:
             if self._target.execute(self._delete(keys)).rowcount != sum(count for _, count in keys):
                 raise self._missing_rows()
         if self._inserted:
-            with self._target.cursor().copy(self._table.copy_in) as sink:
+            with computing(self._target), self._target.cursor().copy(self._table.copy_in) as sink:
                 for rows in self._inserted.values():
                     for row in rows:
                         sink.write_row(row)

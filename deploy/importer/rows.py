@@ -9,7 +9,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from deploy.importer.schema import Table
-from deploy.importer.sessions import Session, column, literal, value
+from deploy.importer.sessions import Session, column, computing, literal, value
 
 
 class Checksum(NamedTuple):
@@ -45,7 +45,7 @@ def read_sample(session: Session, table: Table, rows_max: int, bytes_max: int) -
 
 def write_batch(target: Session, table: Table, batch: bytearray) -> None:
     """Add rows from `read_batches` to the table."""
-    with target.cursor().copy(table.copy_in) as sink:
+    with computing(target), target.cursor().copy(table.copy_in) as sink:
         sink.write(batch)
 
 

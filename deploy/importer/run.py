@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import psycopg
 
 from deploy.importer import progress, source
-from deploy.importer.check import Severity, check
+from deploy.importer.check import RECOMPUTED, Severity, check
 from deploy.importer.follow import FOREVER, Follower, RefusedValue
 from deploy.importer.pgoutput import Stream
 from deploy.importer.progress import Plan, Position, ProgressStore, Replaced
@@ -29,9 +29,12 @@ from deploy.importer.sessions import (
     START_OVER,
     ImportFailure,
     Session,
+    adopt_settings,
     column,
+    computing,
     connect_source,
     connect_target,
+    default_settings,
     error_text,
     is_transient,
     literal,
@@ -79,6 +82,8 @@ class Options:
 def _sessions(options: Options) -> Iterator[tuple[Session, Session]]:
     """Yield sessions of the source and of Boreal. Closing them rolls back what is open."""
     with closing(connect_source(options.source)) as origin, closing(connect_target(options.target)) as target:
+        for name in adopt_settings(target, default_settings(options.source)):
+            options.say(f"Boreal refuses the source's value of {name}. Values that depend on it may differ.")
         yield origin, target
 
 
@@ -156,6 +161,13 @@ def _make_plan(options: Options, origin: Session, target: Session) -> tuple[Plan
     definitions, tables = dump_definitions(options.pg_dump, options.source), read_tables(origin)
     options.say(f'Checking {len(definitions)} definitions and {len(tables)} tables for "{target.info.dbname}".')
     report = check(origin, target, definitions, tables)
+    ours = default_settings(options.target)
+    report.add(
+        Severity.NOTE,
+        "These settings differ in Boreal. The import computes values and index entries with those of the source, so "
+        "set them with ALTER DATABASE before the application starts.",
+        *[name for name, setting in default_settings(options.source).items() if ours.get(name) != setting],
+    )
     for line in report.lines():
         options.say(line)
     if report.has(Severity.ERROR):
@@ -333,7 +345,7 @@ class _Attempt:
             self._say(f"Creating {steps[number].title} ({number + 1} of {len(steps)}).")
             # Boreal builds an index several times faster in a transaction that does nothing else. A process can
             # therefore have been killed after it created the object, and before it stored the count.
-            with suppress(*DUPLICATE_ERRORS):
+            with computing(self._target), suppress(*DUPLICATE_ERRORS):
                 self._target.execute(steps[number].sql)
             self._store.save(steps=number + 1)
 
@@ -429,7 +441,7 @@ class _Attempt:
         views = [row for row in self._source.execute(listing) if row[0] in self._plan.views]
         for _, name, is_populated in sorted(views, key=lambda row: self._plan.views.index(row[0])):
             started = time.monotonic()
-            with self._store.transaction():
+            with self._store.transaction(), computing(self._target):
                 self._target.execute(f"REFRESH MATERIALIZED VIEW {name} {'' if is_populated else 'WITH NO DATA'}")
             self._say(f"Refreshed {name} in {time.monotonic() - started:.1f} s.")
 
@@ -437,10 +449,12 @@ class _Attempt:
         """Raise ImportFailure if one of the tables differs from the snapshot."""
         self._say(f"Comparing {len(tables)} tables.")
         is_final = bool(self._store.progress.cut_over_us)
-        differences = set()
+        differences, compared = set(), set()
         with self._bar("compare", tables) as advance:
             for table in tables:
                 difference = self._difference(snapshot, table)
+                if difference is not None:
+                    compared.add(table.oid)
                 if difference or (difference is None and is_final):
                     differences.add(f"{table.name} ({difference or 'truncated or rewritten on the source'})")
                 advance(table, None)
@@ -452,7 +466,11 @@ class _Attempt:
             raise ImportFailure(
                 f"the contents of tables differ: {_listed(differences)}", hint if is_final else START_OVER
             )
-        self._say("The tables are equal.")
+        others = {f"table {table.name}" for table in self._plan.source_tables if table.oid not in compared}
+        if others := others.union(column(self._source, RECOMPUTED)):
+            self._say(f"The compared values match. Not compared: {_listed(others)}")
+        else:
+            self._say("The tables are equal.")
 
     def _finish(self, snapshot: Snapshot) -> None:
         """Clean up the source, and compare it with Boreal as of the cut-over, before the application's writes."""

@@ -6,6 +6,9 @@ by the source's `quote_ident`, and values by `literal`.
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import Any
 
 import psycopg
@@ -44,6 +47,14 @@ _SETTINGS = {
 }
 _SOURCE_SETTINGS = {"wal_sender_timeout": "0"}  # the stream is not read while Boreal builds an index
 _TARGET_SETTINGS = {"session_replication_role": "replica", "check_function_bodies": "off"}
+_FORMAT_SETTINGS = ("TimeZone", "DateStyle", "IntervalStyle", "extra_float_digits", "bytea_output")
+"""Those of `_SETTINGS` that change the results of functions. None changes how the source's output is read."""
+_CUSTOM_SETTINGS = r"""
+SELECT split_part(item, '=', 1) FROM pg_db_role_setting, unnest(setconfig) AS item
+WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())
+  AND item ~ '^\w+\.' AND item !~* '^boreal\.' AND split_part(item, '=', 1) NOT IN (SELECT name FROM pg_settings)
+"""
+_SAVED = f"{PREFIX}.settings"
 
 
 class ImportFailure(BorealError):
@@ -80,6 +91,48 @@ def connect_target(conninfo: str) -> Session:
         )
     _configure(session, _SETTINGS | _TARGET_SETTINGS)
     return session
+
+
+def default_settings(conninfo: str) -> dict[str, str]:
+    """Return the settings of a new session on which the results of the application's functions may depend."""
+    with closing(_connect(conninfo)) as session:
+        session.execute("SET search_path = ''")
+        found = {}
+        for name in (*_FORMAT_SETTINGS, "default_text_search_config", *column(session, _CUSTOM_SETTINGS)):
+            try:
+                found[name] = value(session, f"SELECT current_setting({literal(name)})")
+            except (errors.InsufficientPrivilege, errors.UndefinedObject):
+                continue  # It belongs to an extension, and not to the application.
+        return found
+
+
+def adopt_settings(target: Session, settings: dict[str, str]) -> list[str]:
+    """Make `computing` use the source's `default_settings`. Return the names of those that Boreal refuses."""
+    refused = []
+    for name, setting in settings.items():
+        try:
+            target.execute(f"SELECT set_config({literal(name)}, {literal(setting)}, false)")
+        except (psycopg.DataError, psycopg.NotSupportedError, psycopg.ProgrammingError):
+            refused.append(name)
+    formats = {name: settings[name] for name in _FORMAT_SETTINGS if name not in refused}
+    target.execute(f"SET {_SAVED} = {literal(json.dumps(formats))}")
+    _restore_formats(target)
+    return refused
+
+
+@contextmanager
+def computing(target: Session) -> Iterator[None]:
+    """Let Boreal evaluate generated columns, constraints, indexes and views with the settings of the source.
+
+    After an exception, the caller must roll back or close the session.
+    """
+    target.execute(f"SELECT set_config(key, value, false) FROM json_each_text(current_setting('{_SAVED}')::json)")
+    yield
+    _restore_formats(target)
+
+
+def _restore_formats(target: Session) -> None:
+    target.execute("; ".join(f"SET {name} = {literal(_SETTINGS[name])}" for name in _FORMAT_SETTINGS))
 
 
 def _connect(conninfo: str, **parameters: Any) -> Session:

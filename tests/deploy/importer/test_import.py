@@ -63,6 +63,27 @@ def test_every_kind_of_table_and_change(move: Move, batch_kb: str) -> None:
         assert sorted(move.target.execute(query).fetchall()) == sorted(move.source.execute(query).fetchall()), query
 
 
+def test_values_are_computed_with_the_settings_of_the_source(move: Move) -> None:
+    settings = "timezone = 'Asia/Tokyo'", "datestyle = German", "intervalstyle = sql_standard", "shop.name = 'x'"
+    for setting in settings:
+        move.source.execute(f"ALTER DATABASE {move.name} SET {setting}; SET {setting}")
+        move.target.execute(f"SET {setting}")
+    move.source.execute(
+        """CREATE FUNCTION day(timestamptz) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT $1::date::text';
+        CREATE TABLE t (id int PRIMARY KEY, at timestamptz, span interval, d text GENERATED ALWAYS AS (day(at)) STORED);
+        INSERT INTO t SELECT g, '2024-01-01 03:00+09'::timestamptz + g * interval '1 day', '-1 mon +2 days +03:00'
+        FROM generate_series(1, 500) g; CREATE INDEX ON t (day(at));
+        CREATE MATERIALIZED VIEW m AS SELECT at::date, span::text, current_setting('shop.name', true) FROM t"""
+    )
+    move.pause_when_ready()
+    move.source.execute("INSERT INTO t VALUES (0, '2024-01-02 04:00+09'); REFRESH MATERIALIZED VIEW m")
+    output = move.run("--cut-over")
+    move.assert_equal()
+    assert move.target.execute("SELECT id FROM t WHERE day(at) = '02.01.2024' ORDER BY id").fetchall() == [(0,), (1,)]
+    assert "Not compared: generated column public.t.d, materialized view public.m" in output
+    assert "are equal" not in output
+
+
 def test_inherited_rows_stay_in_their_tables(move: Move) -> None:
     tables = """CREATE TABLE parent (id serial PRIMARY KEY, n int);
         CREATE TABLE child (extra text, PRIMARY KEY (id)) INHERITS (parent);
