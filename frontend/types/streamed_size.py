@@ -13,9 +13,8 @@ from typing import Any
 import msgspec
 
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import ELEMENT_BYTES, NON_OFFLOADABLE_BYTES_MAX
+from frontend.evaluation.large_values import ELEMENT_BYTES
 from frontend.types import oids
-from frontend.types.registry import is_array
 from storage.catalog.objects import Column, Field, Table
 from storage.catalog.type_oids import form_of
 
@@ -34,14 +33,13 @@ _SLICE_CHARACTERS = 1 << 20
 
 _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _NULL = msgspec.Raw(b"\xc0")
-_row_bytes_max = _container_bytes_max = NON_OFFLOADABLE_BYTES_MAX
+_row_bytes_max = ROW_BYTES[0]
 
 
 def set_row_limit(share_bytes: int) -> None:
-    """Set this process's limits from the share of its memory that one value may take."""
-    global _row_bytes_max, _container_bytes_max
+    """Set this process's limit from the share of its memory that one value may take."""
+    global _row_bytes_max
     _row_bytes_max = min(max(share_bytes, ROW_BYTES[0]), ROW_BYTES[1])
-    _container_bytes_max = min(share_bytes, NON_OFFLOADABLE_BYTES_MAX)
 
 
 class RowLimit:
@@ -82,8 +80,7 @@ class RowLimit:
             raise SqlError(
                 "54000",
                 f'row is too large for the published table "{self._table.name}"',
-                detail=f"As text, a row can have {_row_bytes_max >> 20} MB, and an array or composite value "
-                f"{_container_bytes_max >> 20} MB.",
+                detail=f"As text, a row can have {_row_bytes_max >> 20} MB.",
                 hint="Store smaller values, remove the table from all publications, or raise memory_bytes.",
                 column=omitted[0].name,
             )
@@ -91,13 +88,10 @@ class RowLimit:
 
 
 def _column_bytes(stored: msgspec.Raw, column: Column) -> int:
-    """Estimate the printed size of a value. It exceeds the limit for a row if the value exceeds its own."""
-    form = form_of(column.type)
-    limit = _container_bytes_max if form in _RECORD_FORMS or is_array(form) else _row_bytes_max
-    size = len(stored)
-    if size <= limit:
-        size = _measure(msgspec.msgpack.decode(stored), form, column.fields)[0]
-    return size if size <= limit else _row_bytes_max + 1
+    """Estimate the printed size of a value, without decoding it if it is too large already."""
+    if len(stored) > _row_bytes_max:
+        return len(stored)
+    return _measure(msgspec.msgpack.decode(stored), form_of(column.type), column.fields)[0]
 
 
 def _measure(value: Any, form: int, fields: Sequence[Field]) -> tuple[int, int]:
