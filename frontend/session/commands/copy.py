@@ -588,8 +588,8 @@ class _Inserter:
             made = assemble(rows)
             writer.insert_many(client.block.current(), made, client.context)
         except (SqlError, AttributeError, TypeError) as error:
-            if isinstance(error, SqlError) and error.sqlstate == "54000":
-                raise
+            if isinstance(error, SqlError) and error.sqlstate[:2] in ("40", "53", "54", "55", "57", "58"):
+                raise  # Buffering has failed, perhaps after the change log has received the rows.
             return False
         if self._references is not None:
             self._references.add(made)

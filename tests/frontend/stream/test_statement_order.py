@@ -252,6 +252,21 @@ def test_a_retried_statement_is_sent_once(boreal: Server, ours: Connection) -> N
     assert sent(ours)[3:] == ["B", "U t N(id=1 v=1b)", "U t N(id=2 v=ab)", "C"]
 
 
+def test_a_copy_that_has_waited_is_sent_once(boreal: Server, ours: Connection) -> None:
+    ours.execute(SCHEMA)
+    ours.execute(SLOT)
+    with boreal.connect(dbname=ours.info.dbname) as waiter:
+        ours.execute(f"BEGIN; {THREE}")
+        waiter.pgconn.exec_(b"COPY t FROM STDIN")
+        waiter.pgconn.put_copy_data(b"2\ta\n3\tb\n")
+        waiter.pgconn.put_copy_end()
+        while not ours.execute(f"SELECT pg_blocking_pids({waiter.info.backend_pid})").fetchall()[0][0]:
+            pass
+        ours.execute("ROLLBACK")
+        assert len([*iter(waiter.pgconn.get_result, None)]) == 1
+    assert sent(ours) == ["B", "I t N(id=2 v=a)", "I t N(id=3 v=b)", "C"]
+
+
 @pytest.mark.parametrize("hiding", ["UPDATE n SET v = ''", "TRUNCATE n", "ALTER TABLE n DROP v", ""])
 def test_a_grant_does_not_expose_what_its_transaction_has_removed(ours: Connection, hiding: str) -> None:
     role = ours.info.dbname
