@@ -106,7 +106,7 @@ class SchemaChecks:
     def add_reads(self, transaction: Checked, storages: Set[int]) -> None:
         """Record that a statement reads the tables with these storage IDs."""
         self.read |= storages
-        if self.locks:
+        if self.locks and storages:
             _check_rows(transaction, [lock.storage for lock in self.locks if lock.storage in storages])
 
     def roll_back(self, transaction: Checked, count: int) -> None:

@@ -93,7 +93,8 @@ def has_missed_lock_holder(block: TransactionBlock) -> bool:
 
     With remote locks, a statement learns only at its end that it should have waited, and by then the lock may be gone.
     """
-    return block.has_missed({_lock_key(oid): EXCLUSIVE for oid in block.current().dependencies}, [], {})
+    checks = {_lock_key(oid): EXCLUSIVE for oid in block.current().dependencies if oid > 0}
+    return bool(checks) and block.has_missed(checks, [], {})
 
 
 def _lock_key(oid: int) -> bytes:
