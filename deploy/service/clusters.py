@@ -341,6 +341,8 @@ class ClusterStore:
         """Remove one of `all_set_aside`."""
         await asyncio.to_thread(_move, directory, temporary := self.unfinished_directory(directory.name))
         await asyncio.to_thread(shutil.rmtree, temporary)
+        with contextlib.suppress(OSError):  # it has further directories
+            directory.parent.rmdir()
 
     def _fill_reserve(self) -> None:
         # If there is no space yet, the next deletion or start tries again.
