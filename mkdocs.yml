@@ -64,6 +64,7 @@ nav:
       - docs/concepts/glossary.md
   - Reference:
       - docs/reference/compatibility.md
+      - docs/reference/differences.md
       - docs/reference/locales.md
       - docs/reference/routines.md
       - docs/reference/dsql.md

@@ -43,6 +43,7 @@ PARTS = {
     **_shares("columnar", 3, Part(("tests/columnar",))),
     "frontend": Part(("tests/frontend",)),
     "frontend-sql": Part(("tests/frontend/sql", "tests/frontend/offload")),
+    "one-key": Part(_files("frontend/transaction", "one_key")),
     "frontend-stream": Part(("tests/frontend/stream",)),
     "hostile": Part(("tests/frontend/offload/test_hostile_calls.py::test_generated_calls_for_half_an_hour",), 0),
     "compat": Part(("tests/compat",)),

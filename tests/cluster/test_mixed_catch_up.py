@@ -1,7 +1,8 @@
 """Members of this build and of an earlier one catch up from each other, and share a cluster during an upgrade.
 
 Method: a node of this build fetches the events of three old members. These are upgraded one at a time, with commits at
-each in between. A node of the old build then fetches the events from them.
+each in between. A node of the old build then fetches the events from them. Builds with another protocol are refused
+instead, and their data opens after a full stop.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import pytest
 
 from loadtest.builds import checkout
 from tests.cluster.test_moving_consumer import value_of, wait_until
-from tests.server import ScaleOut, Server, free_port
+from tests.server import OLDEST_PEER, ScaleOut, Server, free_port
 from tests.soak import needs_full_node, soak
 
 pytestmark = [soak, needs_full_node("it starts its own cluster")]
@@ -20,8 +21,7 @@ pytestmark = [soak, needs_full_node("it starts its own cluster")]
 INSERT = "INSERT INTO t SELECT count(*) + 1 FROM t RETURNING id"
 
 
-@pytest.mark.parametrize("commit", ["679c49a5", "3582c461"])
-def test_catch_up_between_builds(tmp_path: Path, commit: str) -> None:
+def test_catch_up_between_builds(tmp_path: Path) -> None:
     cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles="journal,storage,frontend")
     first = cluster.members[0]
     current = first.checkout
@@ -38,7 +38,7 @@ def test_catch_up_between_builds(tmp_path: Path, commit: str) -> None:
             node.kill()
         assert node.verify()["ok"]
 
-    with checkout(commit) as previous:
+    with checkout(OLDEST_PEER) as previous:
         for member in cluster.members:
             member.checkout = previous
         with cluster:
@@ -54,3 +54,24 @@ def test_catch_up_between_builds(tmp_path: Path, commit: str) -> None:
                 inserted += [value_of(each, INSERT) for each in cluster.members]
             assert inserted == list(range(1, 10))
             catch_up("n5", previous)
+
+
+@pytest.mark.parametrize("commit", ["679c49a5", "3582c461", "df2fb07a"])
+def test_a_build_with_another_protocol_needs_a_full_stop(tmp_path: Path, commit: str) -> None:
+    cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles="journal,storage,frontend")
+    first, current = cluster.members[0], cluster.members[0].checkout
+    with checkout(commit) as previous:
+        for member in cluster.members:
+            member.checkout = previous
+        with cluster:
+            with first.connect() as connection:
+                connection.execute("CREATE TABLE t (id bigint PRIMARY KEY)")
+            assert first.stop() == 0
+            for member in cluster.members:
+                member.checkout = current
+            first.launch()
+            wait_until(lambda: "stop all nodes to upgrade" in first.log.read_text())
+            assert value_of(cluster.members[1], INSERT) == 1
+            cluster.kill()
+            cluster.start()
+            assert [value_of(each, INSERT) for each in cluster.members] == [2, 3, 4]

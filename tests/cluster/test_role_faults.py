@@ -34,7 +34,7 @@ from tests.cluster.test_full_disk import status_of
 from tests.cluster.test_index_builds import assert_index_is_complete
 from tests.cluster.test_moving_consumer import SECONDS_MAX, value_of, wait_until
 from tests.deploy.keys.places import Disk, mounted_disk
-from tests.server import ScaleOut, Server
+from tests.server import OLDEST_PEER, ScaleOut, Server
 from tests.soak import needs_full_node, soak
 from tests.stopwatch import stopwatch
 
@@ -305,7 +305,7 @@ def test_rolling_upgrade(tmp_path: Path, order: str) -> None:
     cluster = two_regions(tmp_path)
     nodes, (g1, g2) = {node.settings["node_name"]: node for node in cluster.nodes}, cluster.gateways
     current = g1.checkout
-    with checkout("4c2a684d") as previous:
+    with checkout(OLDEST_PEER) as previous:
         for node in cluster.nodes:
             node.checkout = previous
         with under_load(cluster) as ledger:

@@ -83,7 +83,7 @@ class Client:
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
         retry = StatementRetry(services.row_locks, self.lock_wait, self.block, self.tasks, connection)
-        self.context.sequences.lock = partial(self.context.sequence_functions.lock_for_use, self.tasks, retry)
+        self.context.sequences.lock = partial(self.context.sequence_functions.lock_for_use, self.tasks, retry.wait)
         self.throttle = Throttle(services, self.context, partial(clients_of, services))
         self.runner = Runner(self, self.block, self.context, self.limits, retry, self.throttle)
         self.statements = Statements(services, self.block, self.context)

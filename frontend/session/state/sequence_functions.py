@@ -13,12 +13,11 @@ from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from frontend.offload.interfaces import OffloadContextState
-    from frontend.offload.tasks import TaskRunner
+    from frontend.offload.tasks import Task, TaskRunner
     from frontend.offload.worker_pool import WorkerPool
-    from frontend.session.state.retry import StatementRetry
     from frontend.session.state.transaction_block import TransactionBlock
     from storage.catalog.catalog import Catalog
 
@@ -81,13 +80,15 @@ class SessionSequenceFunctions:
             raise MustRetry  # setval(s, nextval(s) + n) must reserve a range that no other node has
         return sequences.set_value(sequence_oid, value, is_called, catalog)
 
-    def lock_for_use(self, tasks: TaskRunner, retry: StatementRetry, sequence_oid: int, _: Catalog) -> Catalog:
+    def lock_for_use(
+        self, tasks: TaskRunner, wait: Callable[[LockConflict], Task], sequence_oid: int, _: Catalog
+    ) -> Catalog:
         """Implement `SessionSequences.lock`. The statement is not undone for the wait, which would waste values."""
         transaction = self._block.transaction
         if transaction is not None and transaction.takes_locks:
             assert transaction.lock_manager is not None
             if not transaction.lock_manager.take_nowait(sequence_oid, transaction, KEY_SHARE):
-                tasks.run_here(retry.wait(LockConflict(sequence_oid, KEY_SHARE)))
+                tasks.run_here(wait(LockConflict(sequence_oid, KEY_SHARE)))
         return self.sequence_catalog(sequence_oid)
 
     def prepare_sequence_change(self, before: SequenceRecord, after: SequenceRecord) -> None:
