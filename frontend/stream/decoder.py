@@ -733,4 +733,5 @@ def _note_message(part: Part, write: Write) -> None:
 
 
 def _message(value: bytes) -> Message:
-    return Message(*msgspec.structs.astuple(decode_message(value)))
+    stored = decode_message(value)
+    return Message(stored.prefix, stored.content, stored.database, stored.is_transactional)

@@ -5,11 +5,14 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from frontend.errors import SqlError
 from frontend.transaction.write_buffer import UNCHECKED
 from storage.encoding.messages import (
     StoredMessage,
     StoredNotification,
+    decode_message,
     decode_notification,
     encode_message,
     encode_notification,
@@ -20,16 +23,27 @@ from storage.encoding.messages import (
 if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
 
+_MESSAGE_OVERHEAD_BYTES = 100
+
 NOTIFICATION_BYTES_MAX = 512 << 10
 """The limit on a transaction's total NOTIFY data, which is sent in the proposal itself even if writes are chunked."""
 
 
-def emit_message(transaction: Transaction, message: StoredMessage) -> None:
-    """Write a logical decoding message for CDC consumers. Allowed in READ ONLY transactions, as in PostgreSQL."""
+def emit_message(transaction: Transaction, message: StoredMessage, bytes_max: int) -> None:
+    """Write a logical decoding message for CDC consumers. Allowed in READ ONLY transactions, as in PostgreSQL.
+
+    Raises:
+        SqlError: 54000 if the transaction's messages exceed `bytes_max`. A change stream holds them all in memory.
+    """
     writes = transaction.buffer.writes
     # Find the first free message number. There are no gaps, because ROLLBACK TO removes only the latest messages.
     number = bisect_left(range(len(writes) + 1), True, key=lambda number: message_key(number) not in writes)
-    _put_message(transaction, message_key(number), encode_message(message))
+    total_bytes = decode_message(writes[message_key(number - 1)][0]).total_bytes if number else 0
+    total_bytes += len(message.prefix) + len(message.content) + _MESSAGE_OVERHEAD_BYTES
+    if total_bytes > bytes_max:
+        hint = "Emit them in several transactions, or raise memory_bytes."
+        raise SqlError("54000", f"the logical messages of a transaction cannot exceed {bytes_max >> 20} MB", hint=hint)
+    _put_message(transaction, message_key(number), encode_message(replace(message, total_bytes=total_bytes)))
 
 
 def queue_notification(transaction: Transaction, notification: StoredNotification) -> None:

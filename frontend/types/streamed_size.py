@@ -42,6 +42,11 @@ def set_row_limit(share_bytes: int) -> None:
     _row_bytes_max = min(max(share_bytes, ROW_BYTES[0]), ROW_BYTES[1])
 
 
+def row_limit_bytes() -> int:
+    """Return this process's limit."""
+    return _row_bytes_max
+
+
 class RowLimit:
     """Applies the limit to the stored rows of one version of a table."""
 

@@ -44,12 +44,18 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class StoredMessage(msgspec.Struct, array_like=True, frozen=True):
-    """A message from pg_logical_emit_message. `database` is the OID of the database in which it was emitted."""
+    """A message from pg_logical_emit_message.
+
+    Attributes:
+        database: The OID of the database in which it was emitted.
+        total_bytes: The memory that a change stream needs for it and the earlier messages of its transaction.
+    """
 
     prefix: str
     content: bytes
     database: int = DATABASE_OID
     is_transactional: bool = True
+    total_bytes: int = 0
 
 
 class StoredNotification(msgspec.Struct, array_like=True, frozen=True):

@@ -52,6 +52,7 @@ from frontend.transaction.messages import emit_message, queue_notification
 from frontend.transaction.read_set import ALL_TABLES
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
+from frontend.types.streamed_size import row_limit_bytes
 from journal.log.lookup import author_of, positions_between, some_records
 from storage.catalog.objects import Table, is_temporary
 from storage.encoding import keys
@@ -258,7 +259,9 @@ class SessionInformation:
                     "25006",
                     "cannot execute pg_logical_emit_message() in a transaction that reads a historical snapshot",
                 )
-            emit_message(client.block.current(), StoredMessage(prefix, content, client.login.database))
+            emit_message(
+                client.block.current(), StoredMessage(prefix, content, client.login.database), row_limit_bytes()
+            )
         elif (worker_side := client.replies.worker_side) is not None:
             worker_side.ask("wait", "emit_message", (False, prefix, content), {})
         else:
@@ -272,7 +275,11 @@ class SessionInformation:
         client = self._client
         services = client.services
         transaction = Transaction(services.view.store, services.view.snapshot, services.backend.next_transaction_id)
-        emit_message(transaction, StoredMessage(prefix, content, client.login.database, is_transactional=False))
+        emit_message(
+            transaction,
+            StoredMessage(prefix, content, client.login.database, is_transactional=False),
+            row_limit_bytes(),
+        )
         services.committer.propose(
             transaction,
             *client.block.commit.metadata(),

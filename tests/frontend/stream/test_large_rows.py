@@ -88,3 +88,11 @@ def test_a_stream_reports_that_a_table_has_left_it(node: Server, client: Connect
     client.execute("CREATE TABLE t ()")
     line = run(first_line(node, client, begin=start, tables="t"))
     assert line["tables"] == [{"table": "public.t", "oid": oid, "left": True}]
+
+
+def test_the_messages_of_a_transaction_are_limited_to_what_a_stream_can_hold(client: Connection) -> None:
+    emit = "SELECT pg_logical_emit_message(true, 'p', repeat('x', 1000000)) FROM generate_series(1, 20)"
+    client.execute(f"BEGIN; SAVEPOINT empty; {emit}")
+    with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="32 MB"):
+        client.execute(emit)
+    client.execute(f"ROLLBACK TO empty; {emit}; ROLLBACK")
