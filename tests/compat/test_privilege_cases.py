@@ -516,6 +516,8 @@ def test_a_condition_does_not_compute_a_column_of_a_hidden_row(boreal: Server, o
             f"{rows} WHERE who IN (TABLE o.parent) GROUP BY 1",
             f"SELECT 7 AS n UNION ALL {rows} WHERE who IN (TABLE o.parent)",
             "SELECT n FROM (SELECT who, s::int AS n FROM o.t) x JOIN o.parent ON a = who",
+            "SELECT n FROM (SELECT who, s::int n FROM o.t UNION ALL SELECT 1, 7) x WHERE who IN (TABLE o.parent)",
+            "SELECT n FROM o.t LEFT JOIN CAST(s AS int) n ON true WHERE who IN (TABLE o.parent)",
             f"SELECT n FROM ({rows} WHERE who IN (TABLE o.parent) UNION ALL SELECT 7) x WHERE n > (SELECT 0)",
             # The domain must not be checked for the NULL that the outer join adds.
             "SELECT n::int FROM (VALUES (1), (2)) v (a) LEFT JOIN (SELECT who, who::o.d n FROM o.t) x ON a = who",

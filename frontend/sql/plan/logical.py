@@ -557,7 +557,7 @@ class Filter(Plan):
 class Concealed(Plan):
     """The input rows, which the security barrier `views` compute. See `frontend.sql.executor.concealment`.
 
-    Conditions may move into this node, but no expression may move out of it.
+    Conditions may move into this node, but no expression that can meet a hidden row may move out of it.
     """
 
     input: Plan

@@ -22,9 +22,9 @@ def can_be_copied(cte: logical.CteDefinition) -> bool:
     return cte.materialized is False and not walk.contains(cte.plan, logical.With)
 
 
-def renumbered(plan: logical.Plan) -> logical.Plan:
-    """Copy a plan that contains no WITH, giving new ids to all columns that it produces."""
-    ids = {old: next(_new_ids) for old in sorted(walk.defined_columns(plan))}
+def renumbered(tree: walk.Node) -> walk.Node:
+    """Copy a tree that contains no WITH, giving new ids to all columns that it produces."""
+    ids = {old: next(_new_ids) for old in sorted(walk.defined_columns(tree))}
 
     def visit(item: Any) -> Any:
         if isinstance(item, logical.ColumnRef):
@@ -34,7 +34,7 @@ def renumbered(plan: logical.Plan) -> logical.Plan:
             return replace(item, columns=tuple([replace(column, id=ids[column.id]) for column in item.columns]))
         return item
 
-    copy: logical.Plan = visit(plan)
+    copy: walk.Node = visit(tree)
     return copy
 
 

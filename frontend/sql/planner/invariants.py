@@ -57,9 +57,20 @@ def _origin(expression: logical.Expression) -> tuple[object, ...]:
     return type(expression), expression.type, expression.position, getattr(expression, "signature", "")
 
 
+def _volatile_calls(plan: logical.Plan) -> Counter[tuple[object, ...]]:
+    """Count the volatile calls that one row can meet, by origin. A row passes through only one arm of a UNION ALL."""
+    calls: Counter[tuple[object, ...]] = Counter()
+    for node in walk.walk(plan, logical.SetOperation) if walk.is_volatile(plan) else ():
+        if isinstance(node, logical.SetOperation):
+            left, right = _volatile_calls(node.left), _volatile_calls(node.right)
+            calls += left | right if node.operation == "union" and node.all else left + right
+        elif walk.is_volatile_call(node):
+            calls[_origin(node)] += 1
+    return calls
+
+
 def _check_volatility(bound: logical.Plan, planned: logical.Plan) -> None:
-    before, after = (Counter(map(_origin, filter(walk.is_volatile_call, walk.walk(plan)))) for plan in (bound, planned))
-    _require(after <= before, "a call of a volatile function was copied")
+    _require(_volatile_calls(planned) <= _volatile_calls(bound), "a call of a volatile function was copied")
     for node in walk.walk(planned):
         keys: object = ()
         if isinstance(node, HashLookup):

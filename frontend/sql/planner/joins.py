@@ -132,12 +132,17 @@ class _Joined(Struct):
     parts: list[_Condition]
     cost: float
 
-    def next_ones(self, waiting: Sequence[_Relation]) -> list[_Relation]:
-        """Return the relations that can be joined next, preferring those linked by a join condition."""
+    def next_ones(self, waiting: Sequence[_Relation], hides_rows: bool) -> list[_Relation]:
+        """Return the relations that can be joined next, preferring those linked by a join condition.
+
+        With `hides_rows`, LATERAL items come after those, because they could fail for a row that such a join hides.
+        """
         ready = [item for item in waiting if item.needs <= self.have]
         if len(ready) == 1:
             return ready
         reached = frozenset().union(*[part.needs for part in self.parts if part.needs & self.have])
+        if hides_rows and (plain := [item for item in ready if not item.needs and item.ids & reached]):
+            return plain
         return [item for item in ready if item.needs or item.ids & reached] or ready
 
 
@@ -169,6 +174,9 @@ def _ready(parts: Sequence[_Condition], have: frozenset[int]) -> tuple[list[logi
 
 class JoinPlanner(Estimates):
     """The planner's base class, which chooses join orders and join methods."""
+
+    hides_rows = True
+    """Whether the statement has a security barrier."""
 
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         super().__init__(catalog, statistics, probes)
@@ -277,7 +285,8 @@ class JoinPlanner(Estimates):
         while self.cost(joined.plan).partial(goal.part) <= cost_max:
             if not waiting:
                 return self._finished(joined)
-            options = [(self._joined_with(joined, item, goal), item) for item in joined.next_ones(waiting)]
+            ready = joined.next_ones(waiting, self.hides_rows)
+            options = [(self._joined_with(joined, item, goal), item) for item in ready]
             joined, relation = min(options, key=lambda found: found[0].cost)
             waiting.remove(relation)
         return None
@@ -316,7 +325,7 @@ class JoinPlanner(Estimates):
             larger: dict[int, _Joined] = {}
             for places, joined in best.items():
                 waiting = [relation for place, relation in enumerate(relations) if not places >> place & 1]
-                for relation in joined.next_ones(waiting):
+                for relation in joined.next_ones(waiting, self.hides_rows):
                     found = self._joined_with(joined, relation, goal)
                     if self.cost(found.plan).partial(goal.part) >= cost_max:
                         continue
@@ -553,7 +562,12 @@ def flatten_inner_joins(
         if isinstance(item, logical.Join) and joins_each_once(item, estimates):
             parts += conjuncts(item.condition)
             waiting += item.right, item.left
-        elif isinstance(item, logical.Filter) and not item.security and joins_each_once(item.input, estimates):
+        elif (
+            isinstance(item, logical.Filter)
+            and not item.security
+            and joins_each_once(item.input, estimates)
+            and not walk.is_volatile(item.condition)
+        ):
             parts += conjuncts(item.condition)
             waiting.append(item.input)
         else:

@@ -17,6 +17,7 @@ _Computed = list[tuple[logical.Column, logical.Expression]]
 
 def compute_late(view: logical.Plan) -> logical.Plan:
     """Return the view's plan with the columns that can fail moved above its joins and filters."""
+    view = walk.rewrite_plans(view, _with_select_list_outside, subqueries=True)
     return walk.rewrite_plans(view, _compute_below, subqueries=True)
 
 
@@ -63,6 +64,17 @@ def _take_out(plan: logical.Plan, needed: frozenset[int], steps: list[_Computed]
         right = _take_out(plan.right, needed, steps, is_nullable=is_nullable or plan.kind in ("left", "full"))
         return replace(plan, left=left, right=right, columns=(*left.columns, *right.columns))
     return plan
+
+
+def _with_select_list_outside(plan: logical.Plan) -> logical.Plan:
+    """Move the select list of an inner barrier view above its barrier. Without subqueries, it meets no hidden row."""
+    if not isinstance(plan, logical.Filter) or not isinstance(plan.input, logical.Concealed):
+        return plan
+    shown = plan.input.input
+    if not plan.security or not isinstance(shown, logical.Project) or not walk.is_repeatable(shown.expressions):
+        return plan
+    rows = replace(plan.input, input=shown.input, columns=shown.input.columns)
+    return replace(shown, input=_with_select_list_outside(replace(plan, input=rows, columns=rows.columns)))
 
 
 def _is_strict(value: logical.Expression, ids: frozenset[int]) -> bool:

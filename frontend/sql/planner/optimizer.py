@@ -179,9 +179,6 @@ def _is_present(expression: logical.Expression) -> logical.NullTest:
 class Planner(JoinPlanner):
     """The planner for one statement."""
 
-    hides_rows = True
-    """Whether the statement has a security barrier."""
-
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         super().__init__(catalog, statistics, probes)
         self._planned: dict[tuple[int, bool], tuple[logical.Plan, logical.Plan]] = {}

@@ -8,14 +8,14 @@
 - Push down: conditions move through projections, joins, unions, grouping and sorts to the earliest point where they can
   be evaluated. Only leakproof conditions move past row-level security. An outer join becomes an inner join if a
   condition rejects its NULL-extended rows. For an OR over both sides of a join, each side gets the restriction that all
-  arms place on it.
+  arms place on it. Subqueries and volatile conditions also move below expressions that can fail (`_guards`).
 
 Each rewrite is a function from plan to plan. Column ids are preserved, so the nodes above need no renaming.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from frontend.builtin import registry
@@ -49,6 +49,9 @@ from storage.optimizations import ENABLED
 
 TRUE = logical.Constant(type=oids.BOOL, value=True)
 FALSE = logical.Constant(type=oids.BOOL, value=False)
+
+COPIED_NODES_MAX = 2000
+"""The total size of the copies of a subquery condition in the arms of one union. Nested copies would multiply."""
 
 _NOT_SIMPLIFIED = (logical.ColumnRef, logical.Constant, logical.ParameterRef, logical.Plan)
 
@@ -320,12 +323,71 @@ def _movable(condition: logical.Expression) -> bool:
     return not walk.is_volatile(condition)
 
 
+def _has_constant_subqueries(condition: logical.Expression) -> bool:
+    """Check whether a condition is not volatile, and each of its subqueries is one value for all rows."""
+    return _movable(condition) and not any(
+        isinstance(item, logical.QuantifiedSubquery) or walk.free_columns(item)
+        for item in walk.walk_local(condition)
+        if isinstance(item, walk.SUBQUERIES)
+    )
+
+
+def _guards(condition: logical.Expression, plan: logical.Plan, *, is_joined: bool = False) -> bool:
+    """Check whether pushdown can put a condition below a LATERAL item, a grouping or a column that can fail.
+
+    Only then does a volatile condition move, or a subquery enter a union or a grouping, or wait to become a join.
+
+    Args:
+        is_joined: The plan is the input of a join. A projection alone is no reason to restrict the join order.
+    """
+    used = references(condition) & produced_columns(plan)
+    if isinstance(plan, logical.Filter):
+        return not plan.security and _movable(plan.condition) and _guards(condition, plan.input, is_joined=is_joined)
+    if isinstance(plan, logical.Project):
+        values = walk.computed_columns(plan)
+        if walk.has_effects(plan.expressions) and not _has_constant_subqueries(condition):
+            return False
+        if not all(is_leakproof(values[each]) for each in used):
+            return False
+        may_fail = not is_joined and not all(map(is_leakproof, plan.expressions))
+        return may_fail or _guards(walk.substitute(condition, values), plan.input, is_joined=is_joined)
+    if isinstance(plan, logical.Join) and (used or _movable(condition)):  # random() < 0.5 samples the joined rows
+        if plan.kind not in ("right", "full") and used <= produced_columns(plan.left):
+            return plan.lateral or _guards(condition, plan.left, is_joined=True)
+        if plan.kind in ("inner", "right") and used <= produced_columns(plan.right):
+            return _guards(condition, plan.right, is_joined=True)
+    if isinstance(plan, logical.Aggregate | logical.Window | logical.Distinct | logical.Sort):
+        return _has_constant_subqueries(condition) and not used & leaking_columns(plan)
+    if isinstance(plan, logical.SetOperation) and plan.operation == "union" and not plan.collators:
+        if not plan.all and not _has_constant_subqueries(condition):
+            return False
+        if walk.contains(condition, logical.With) or any(map(walk.has_effects, walk.find(condition, logical.Plan))):
+            return False
+        arms = [*_arms(plan)]
+        if len(arms) * len([*walk.walk(condition)]) > COPIED_NODES_MAX:
+            return False
+        places = [place for place, column in enumerate(plan.columns) if column.id in used]
+        if any(arm.columns[place].id in leaking_columns(arm) for arm in arms for place in places):
+            return False
+        return any(_guards(_for_arm(condition, plan, arm), arm) for arm in arms)
+    return False
+
+
+def _arms(union: logical.SetOperation) -> Iterator[logical.Plan]:
+    """Yield the inputs of a union and of the UNION ALLs directly below it."""
+    for side in (union.left, union.right):
+        if isinstance(side, logical.SetOperation) and side.operation == "union" and side.all and not side.collators:
+            yield from _arms(side)
+        else:
+            yield side
+
+
 def _evaluation_order(condition: logical.Expression) -> int:
-    """Return a sort key that puts conditions that cannot fail first, and subqueries last.
+    """Return a sort key that puts conditions that cannot fail first, and subqueries and volatile calls last.
 
     A condition that cannot fail may guard another, as in kind = 'n' AND value::int > 2.
     """
-    return 2 if has_subquery(condition) else 0 if is_leakproof(condition) else 1
+    return 2 if has_subquery(condition) else 0 if is_leakproof(condition) else 1 if _movable(condition) else 2
 
 
 def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan:
@@ -335,6 +397,9 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
     """
     if conditions:
         conditions = [condition for condition in conditions if condition != TRUE]
+        for condition in [*filter(has_subquery, conditions)]:
+            if _movable(condition) and not _guards(condition, plan) and (joined := subquery_to_join(plan, condition)):
+                plan, conditions = joined, [other for other in conditions if other is not condition]
         if len(conditions) > 1:
             conditions.sort(key=_evaluation_order)
         if not ENABLED.filter_pushdown:
@@ -363,7 +428,10 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         keys = {item.id for item in plan.partition_by if isinstance(item, logical.ColumnRef)}
         mine = produced_columns(plan)
         down, above = split(
-            conditions, lambda item: _movable(item) and references(item) & mine <= keys and not has_subquery(item)
+            conditions,
+            lambda item: (
+                _movable(item) and references(item) & mine <= keys and (not has_subquery(item) or _guards(item, plan))
+            ),
         )
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.With):
@@ -418,17 +486,14 @@ def _push_filter(plan: logical.Filter, conditions: list[logical.Expression]) -> 
     if plan.security:
         return _push_security(plan, conditions)
     mine = [part for part in conjuncts(plan.condition) if part != TRUE]
-    if any(not _movable(part) for part in mine):
-        return filtered(replace(plan, input=push(plan.input, [])), conditions)
-    plain: list[logical.Expression] = []
-    source = plan.input
-    for part in mine:
-        joined = subquery_to_join(source, part)
-        if joined is None:
-            plain.append(part)
-        else:
-            source = joined
-    return push(source, [*plain, *conditions])
+    if all(map(_movable, mine)):
+        return push(plan.input, [*mine, *conditions])
+    down: list[logical.Expression] = []
+    above: list[logical.Expression] = []
+    for part in mine:  # Only a subquery may overtake a condition that is written before it.
+        may_move = not above or (_movable(part) and has_subquery(part))
+        (down if may_move and _guards(part, plan.input) else above).append(part)
+    return filtered(filtered(push(plan.input, down), above), conditions)
 
 
 def _push_project(plan: logical.Project, conditions: list[logical.Expression]) -> logical.Plan:
@@ -437,9 +502,9 @@ def _push_project(plan: logical.Project, conditions: list[logical.Expression]) -
     above: list[logical.Expression] = []
     for condition in conditions:
         used = [replacements[identity] for identity in references(condition) if identity in replacements]
-        if not _movable(condition) or any(walk.is_volatile(item) or has_subquery(item) for item in used):
+        if any(walk.is_volatile(item) or has_subquery(item) for item in used):
             above.append(condition)
-        elif may_substitute(condition, replacements):
+        elif (_movable(condition) or _guards(condition, plan)) and may_substitute(condition, replacements):
             down.append(_simplified(walk.substitute(condition, replacements)))
         else:
             above.append(condition)
@@ -498,11 +563,11 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
     right_open = kind in ("inner", "right")
     for condition in conditions:
         used = references(condition)
-        if not _movable(condition):
+        if not _movable(condition) and not _guards(condition, plan):
             above.append(condition)
         elif left_open and not used & right_ids:
             to_left.append(condition)
-        elif right_open and not used & left_ids and not plan.lateral:
+        elif right_open and not used & left_ids and (not plan.lateral or _guards(condition, plan)):
             to_right.append(condition)
         elif kind == "inner":
             stay.append(condition)
@@ -510,7 +575,7 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
             above.append(condition)
     for condition in own:
         used = references(condition)
-        if not _movable(condition) or has_subquery(condition):
+        if not _movable(condition) or (has_subquery(condition) and not _guards(condition, plan)):
             stay.append(condition)
         elif kind in ("inner", "right", "semi") and not used & right_ids:
             to_left.append(condition)
@@ -588,14 +653,23 @@ def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Exp
             return is_leakproof(condition) and not separates_equal_values(condition, produced_columns(plan))
         return not has_subquery(condition)
 
-    down, above = split(conditions, lambda item: _movable(item) and may_pass(item))
+    down, above = split(conditions, lambda item: (_movable(item) and may_pass(item)) or _guards(item, plan))
 
     def side(source: logical.Plan) -> logical.Plan:
-        pairs = zip(plan.columns, source.columns, strict=True)
-        replacements: dict[int, logical.Expression] = {column.id: reference(inner) for column, inner in pairs}
-        return push(source, [walk.substitute(condition, replacements) for condition in down])
+        arm = push(source, [_for_arm(condition, plan, source) for condition in down])
+        if isinstance(arm, logical.Filter | logical.Join) and any(map(has_subquery, down)):
+            # A set operation reads columns by position, which the plan of a join does not preserve.
+            return logical.Project(columns=source.columns, input=arm, expressions=tuple(map(reference, source.columns)))
+        return arm
 
     return filtered(replace(plan, left=side(plan.left), right=side(plan.right)), above)
+
+
+def _for_arm(condition: logical.Expression, plan: logical.SetOperation, arm: logical.Plan) -> logical.Expression:
+    """Copy a condition on a set operation for one of its arms."""
+    pairs = zip(plan.columns, arm.columns, strict=True)
+    copy = renumbered(condition) if has_subquery(condition) else condition
+    return walk.substitute(copy, {column.id: reference(inner) for column, inner in pairs})
 
 
 def _push_aggregate(plan: logical.Aggregate, conditions: list[logical.Expression]) -> logical.Plan:
@@ -610,7 +684,7 @@ def _push_aggregate(plan: logical.Aggregate, conditions: list[logical.Expression
         keys = [replacements.get(identity) for identity in used]
         if (
             _movable(condition)
-            and not has_subquery(condition)
+            and (not has_subquery(condition) or _guards(condition, plan))
             and all(key is not None and not walk.is_volatile(key) and not has_subquery(key) for key in keys)
         ):
             down.append(walk.substitute(condition, replacements))

@@ -2,7 +2,6 @@
 
 Row-level security and security barriers hide rows whose values make the conditions fail or send notices. The visible
 rows cause no errors, so the role must get PostgreSQL's rows whatever the plan is, and no notice with a hidden value.
-Only the views `l` and `u`, which have a cast in FROM, may fail for a hidden row, with an error that shows no value.
 """
 
 from __future__ import annotations
@@ -34,7 +33,6 @@ CREATE FUNCTION tell(x text) RETURNS bool STABLE COST 0.001 LANGUAGE plpgsql
 CREATE DOMAIN told AS text CHECK (tell(VALUE));
 GRANT ALL ON t, p, v, l, u, i TO sec_reader"""
 _VISIBLE = frozenset(map(str, range(1, 13)))
-_CONCEALED = [("22P02", f'error in security barrier view "{name}" ') for name in "lu"]
 _POLICIES = ("owner = current_user", "owner IN (SELECT current_user::text)", "is_mine(owner)")
 _HIDDEN = ("""'alpha', 0, '{"k": "alpha"}', '{0}'""", """'77', 5, '{"k": 7}', '{3}'""", "NULL, NULL, NULL, NULL")
 _ATOMS = (
@@ -90,6 +88,5 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
             reader.require("BEGIN")
             seen = reader.boreal.run(sql)
             reader.require("ROLLBACK")
-            is_right = (seen.rows, seen.sqlstate) == (right.rows, right.sqlstate) or seen.error in _CONCEALED
-            if not is_right or seen.notices - _VISIBLE - {"<NULL>"}:
+            if (seen.rows, seen.sqlstate) != (right.rows, right.sqlstate) or seen.notices - _VISIBLE - {"<NULL>"}:
                 yield f"with hidden rows ({values}), {sql} gives {seen} instead of {right}"

@@ -64,14 +64,11 @@ CREATE VIEW drawn WITH (security_barrier) AS
   SELECT r, n FROM (SELECT who, random() AS r, who + 1 AS n FROM t) x JOIN allowed USING (who);
 SELECT count(DISTINCT r), sum(n) FROM drawn;
 
--- A LATERAL item can run before the view's subqueries are tested. Only the view's owner sees the text of its error.
+-- The view's subqueries are tested before a LATERAL item runs.
 CREATE VIEW series AS SELECT who, n FROM t, generate_series(s::int, s::int + 1) n;
 CREATE VIEW series_in WITH (security_barrier) AS SELECT * FROM series WHERE who IN (TABLE allowed) AND n > 1;
--- diverges: the cast is computed for the hidden row
 SELECT * FROM series_in ORDER BY 1, 2;
--- diverges: the cast is computed for the hidden row
 SELECT * FROM series_in WHERE who = 9;
--- diverges: the cast is computed for the hidden row
 SELECT * FROM series_in ORDER BY 1, 2 FOR UPDATE;
 CREATE VIEW two_items WITH (security_barrier) AS
   SELECT who, n, m FROM t JOIN generate_series(s::int, 20) n ON who <> 3 LEFT JOIN generate_series(n, 2) m ON m > 1
@@ -82,15 +79,12 @@ CREATE VIEW hidden_by_on WITH (security_barrier) AS
   WHERE a.who IN (TABLE allowed);
 SELECT * FROM hidden_by_on ORDER BY 1, 2;
 
--- The same holds for the columns of a UNION ALL.
+-- Each arm of a UNION ALL tests the view's subqueries before it computes its columns.
 CREATE VIEW arms AS TABLE parsed UNION ALL TABLE series UNION ALL SELECT who, s::int + 1 FROM t;
 CREATE VIEW arms_scalar WITH (security_barrier) AS SELECT * FROM arms WHERE who < (SELECT max(who) FROM allowed);
--- diverges: the cast is computed for the hidden row
 SELECT * FROM arms_scalar ORDER BY 1, 2;
--- diverges: the cast is computed for the hidden row
 SELECT * FROM arms_scalar WHERE who = 9;
 CREATE VIEW arms_array WITH (security_barrier) AS SELECT n, who FROM arms WHERE who = ANY (ARRAY(TABLE allowed));
--- diverges: the cast is computed for the hidden row
 SELECT * FROM arms_array ORDER BY 1, 2;
 CREATE VIEW arms_volatile WITH (security_barrier) AS
   SELECT * FROM (SELECT * FROM arms WHERE who < 5) x WHERE random() < 2 AND who IN (TABLE allowed);
@@ -98,12 +92,16 @@ SELECT * FROM arms_volatile ORDER BY 1, 2;
 CREATE VIEW arms_joined WITH (security_barrier) AS
   SELECT x.*, a.who AS other FROM allowed a JOIN arms x ON x.who >= a.who LEFT JOIN allowed b ON b.who = x.who + 3
   WHERE x.who = (SELECT 2);
--- diverges: the cast is computed for the hidden row
 SELECT * FROM arms_joined ORDER BY 1, 2, 3;
 
-UPDATE t SET s = '9' WHERE who = 9;
-SELECT * FROM series_in ORDER BY 1, 2;
-SELECT * FROM series_in ORDER BY 1, 2 FOR UPDATE;
-SELECT * FROM arms_scalar ORDER BY 1, 2;
-SELECT * FROM arms_array ORDER BY 1, 2;
-SELECT * FROM arms_joined ORDER BY 1, 2, 3;
+-- Other queries move their conditions in the same way, and make as many volatile calls as in PostgreSQL.
+SELECT * FROM arms WHERE who < (SELECT 3) ORDER BY 1, 2;
+CREATE SEQUENCE calls;
+SELECT * FROM arms WHERE who + 0 * nextval('calls') < 5 ORDER BY 1, 2;
+SELECT currval('calls');
+SELECT count(*) FROM allowed, generate_series(1, who) WHERE who > 1 AND nextval('calls') > 0;
+SELECT currval('calls');
+SELECT count(*) FROM (SELECT who, who + 1 AS n FROM t) x WHERE n > 3 AND nextval('calls') > who;
+SELECT currval('calls');
+SELECT count(n) FROM (SELECT who, nextval('calls') AS n FROM t) x WHERE who IN (TABLE allowed);
+SELECT currval('calls');
