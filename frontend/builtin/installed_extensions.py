@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from frontend.builtin.extensions import QUALIFIED_OPERATORS
-from frontend.builtin.procs import Proc, extension_procs
+from frontend.builtin.extensions import EXTENSIONS, QUALIFIED_OPERATORS
+from frontend.builtin.procs import Cast, Operator, Proc, extension_casts, extension_procs, operator_by_oid
 
 if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
@@ -29,6 +29,21 @@ def installed_functions(catalog: Catalog) -> Iterator[tuple[Extension, Proc]]:
     for extension in catalog.extensions.values():
         for proc in extension_procs()[extension.name]:
             yield extension, proc
+
+
+def installed_operators(catalog: Catalog) -> Iterator[tuple[Extension, Operator]]:
+    """Yield (extension, operator) for every operator of the database's installed extensions."""
+    for extension in catalog.extensions.values():
+        for each in EXTENSIONS[extension.name].operators:
+            yield extension, operator_by_oid(each.oid)
+
+
+def installed_casts(catalog: Catalog) -> Iterator[tuple[Extension, Cast]]:
+    """Yield (extension, cast) for every cast of the database's installed extensions."""
+    owners = {cast.oid: each for each in catalog.extensions.values() for cast in EXTENSIONS[each.name].casts}
+    for cast in extension_casts() if owners else ():
+        if cast.oid in owners:
+            yield owners[cast.oid], cast
 
 
 def schema_of(catalog: Catalog, key: str) -> str:

@@ -245,7 +245,7 @@ def extension_operators() -> Iterator[Operator]:
     types = _type_oids()
     for extension in EXTENSIONS.values():
         functions = {(proc.source, proc.argument_types): proc for proc in extension_procs()[extension.name]}
-        numbers = {operator.name: operator.oid for operator in extension.operators}
+        numbers = {(each.name, each.left, each.right): each.oid for each in extension.operators}
         for oid, name, function, commutator, *operands in extension.operators:
             left, right = (types[each] if each else 0 for each in operands)
             proc = functions[function, (left, right) if left else (right,)]
@@ -258,13 +258,14 @@ def extension_operators() -> Iterator[Operator]:
                 left,
                 right,
                 proc.result_type,
-                numbers.get(commutator, 0),
+                numbers.get((commutator, operands[1], operands[0]), 0),
                 0,
                 proc.oid,
             )
 
 
-def _extension_casts() -> Iterator[Cast]:
+def extension_casts() -> Iterator[Cast]:
+    """Yield the casts of all available extensions."""
     types = _type_oids()
     for extension in EXTENSIONS.values():
         functions = {signature_of(proc).partition(".")[2]: proc.oid for proc in extension_procs()[extension.name]}
@@ -312,7 +313,7 @@ def _aggregates() -> dict[int, Aggregate]:
 
 @cache
 def _casts() -> dict[tuple[int, int], Cast]:
-    return {(cast.source, cast.target): cast for cast in (*_rows("pg_cast.json", Cast), *_extension_casts())}
+    return {(cast.source, cast.target): cast for cast in (*_rows("pg_cast.json", Cast), *extension_casts())}
 
 
 @cache

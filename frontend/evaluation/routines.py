@@ -21,7 +21,8 @@ class CallSite(Struct, eq=False):
     """A call of a routine, with all that its compiled body depends on besides the session's scope.
 
     Attributes:
-        argument_types, result_type: Type OIDs, with polymorphic types resolved.
+        argument_types, result_type: Type OIDs, with polymorphic types resolved. A composite value that is passed as
+            `record` has its own type.
         columns: The fields that the caller expects in a result of type record; empty if it takes any.
         relation: For a trigger function, the OID of the table or view.
         transition_tables: For a trigger function, the names of its transition tables.

@@ -61,7 +61,7 @@ def _behavior(oid: int) -> TypeBehavior:
 
     def output_name(value: int, context: Context) -> str:
         if value == 0:
-            return "-"
+            return "0" if oid in (oids.REGOPER, oids.REGOPERATOR) else "-"
         resolver = _RESOLVERS.get(oid)
         text = resolver[0](value, context) if resolver is not None else None
         return str(value) if text is None else text

@@ -8,13 +8,15 @@ C.
 from __future__ import annotations
 
 import re
+from itertools import product
 
 _WORD = re.compile(r"[^\W_]+")
+_INDEXED_AS = {"ı": "ıi", "σ": "σς"}
 
 
 def words_of(text: str) -> list[list[str]]:
-    """Return the trigrams of each word of `text`, in order."""
-    return [groups_of(f"  {word} ") for word in _WORD.findall(text.lower())]
+    """Return the trigrams of each word of `text`, in order. Case is mapped one character at a time."""
+    return [groups_of(f"  {word} ") for word in _WORD.findall(text.replace("İ", "i").replace("Σ", "σ").lower())]
 
 
 def groups_of(text: str) -> list[str]:
@@ -25,6 +27,28 @@ def groups_of(text: str) -> list[str]:
 def trigrams(text: str) -> set[str]:
     """Return the set of trigrams of `text`."""
     return {group for word in words_of(text) for group in word}
+
+
+def indexed_trigrams(text: str) -> set[str]:
+    """Return the trigrams that an index stores for `text`.
+
+    They follow Unicode's default case mapping, as ILIKE does: İ becomes i and a mark that ends the word, and a final Σ
+    becomes ς.
+    """
+    return trigrams(text.lower())
+
+
+def similar_trigrams(text: str) -> set[str]:
+    """Return a set that overlaps the `indexed_trigrams` of each text that is similar to `text` in any locale."""
+    found: set[str] = set()
+    for group in trigrams(text) | trigrams(text.replace("I", "ı")):
+        for first, second, third in product(*[_INDEXED_AS.get(letter, letter) for letter in group]):
+            found.add(first + second + third)
+            if first == "i":  # Each i may have been İ.
+                found.add(f" {second}{third}")
+            if second == "i":
+                found.update([f"{first}i ", " i "])
+    return found
 
 
 def pattern_trigrams(pattern: str) -> set[str]:

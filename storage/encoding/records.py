@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 class Record(tuple[Any, ...]):
     """A composite value. Subclasses set `types`, and `names` if the fields are named (for row_to_json and similar).
 
-    The value of a PL/pgSQL record variable also has `collations`, unless all its fields have those of their types.
+    A value of the type `record` also has `collations`, unless all its fields have those of their types.
     `typmods` are the type modifiers that the fields satisfy. They are empty if unknown, as for a stored value.
     """
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,6 +18,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from frontend.types.trigrams import indexed_trigrams, similar_trigrams, trigrams
 from tests.compat.differential import differences
 from tests.oracle import Oracle, client, icu_oracle, needs_icu
 from tests.server import Server
@@ -103,6 +105,37 @@ def test_the_locale_of_the_database_applies_to_types_without_a_collation(node: S
         assert turkish.execute(query).fetchone() == ("'ip':2 'ışık':1", ["ı"], True)
     assert connection.execute(query).fetchone() == ("'ip':2 'işik':1", ["i"], False)
     connection.execute("DROP EXTENSION ltree")
+
+
+@pytest.mark.parametrize(
+    ("locale", "lowered"), [("tr_TR.UTF-8", "ışık izmir οδοσ"), ("en_US.UTF-8", "işik izmir οδοσ")]
+)
+def test_trigrams_map_case_as_the_locale_does(node: Server, connection: Connection, locale: str, lowered: str) -> None:
+    name = f"trigrams_{locale[:2]}"
+    connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 LOCALE '{locale}'")
+    with node.connect(dbname=name) as own:
+        own.execute("""CREATE EXTENSION pg_trgm; CREATE TABLE t AS SELECT g::text a FROM generate_series(1, 2000) g;
+            INSERT INTO t VALUES ('IŞIK İZMİR ΟΔΟΣ'); CREATE INDEX ON t USING gin (a gin_trgm_ops); ANALYZE t""")
+        query = f"SELECT similarity(a, '{lowered}') * word_similarity('{lowered}', a) FROM t WHERE a % '{lowered}'"
+        assert column(own, query) == [1]
+        assert "t_a_idx" in str(column(own, f"EXPLAIN {query}"))
+
+
+def test_a_trigram_index_finds_every_text_that_shares_a_trigram() -> None:
+    texts = ["".join(letters) for letters in product("aiIİıΣς ", repeat=3)]
+    stored, searched = [list(map(function, texts)) for function in (indexed_trigrams, similar_trigrams)]
+    for small_i in "iı":
+        groups = [trigrams(text.replace("I", small_i)) for text in texts]
+        for row, query in product(range(len(texts)), repeat=2):
+            assert stored[row] & searched[query] or not groups[row] & groups[query]
+
+
+def test_stop_words_are_those_of_postgresql(connection: Connection) -> None:
+    lists = sorted(Path(client("psql")).parent.parent.glob("share/**/tsearch_data/*.stop"))
+    assert len(lists) == 15
+    for path in lists:
+        query = f"SELECT w FROM unnest(%s::text[]) w WHERE ts_lexize('{path.stem}_stem', w) <> '{{}}'"
+        assert column(connection, query, [line.split()[0] for line in path.read_text().splitlines() if line]) == []
 
 
 def test_a_record_field_compares_by_its_collation(connection: Connection) -> None:

@@ -53,7 +53,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
-from frontend.sql.routines.results import ALL, ON_DEMAND, Result
+from frontend.sql.routines.results import ALL, ON_DEMAND, WITHOUT_QUERIES, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
@@ -305,7 +305,8 @@ class SessionRoutines:
         stack.enter_context(context.overridden(routine.settings))
 
     def _run(self, routine: Routine, body: Body, arguments: Sequence[Any]) -> Any:
-        if self._is_top and routine.volatility == "s":  # All its statements must read at one snapshot.
+        if self._is_top and (routine.volatility == "s" or (routine.volatility == "i" and body not in WITHOUT_QUERIES)):
+            # All its statements must read at one snapshot.
             return self._as_statement(partial(self._run, routine, body, arguments))
         depth = self.depth
         if not depth:
@@ -316,6 +317,8 @@ class SessionRoutines:
                 _require_no_inspection()
         else:
             require_stack()
+            if self._is_read_only and self._view is None and body not in WITHOUT_QUERIES:
+                self._share_view(routine)
         outer = self._view, self._is_read_only, self._may_commit
         self._is_read_only = routine.volatility != "v"
         if not self._is_read_only:
@@ -339,6 +342,16 @@ class SessionRoutines:
                 self._block.restore_snapshot(depth + 1)
             self.depth = depth
             self._view, self._is_read_only, self._may_commit = outer
+
+    def _share_view(self, called: Routine) -> None:
+        """Take the snapshot of a STABLE or IMMUTABLE routine that has run no query yet, before it calls another."""
+        transaction = self._block.transaction
+        if transaction is None or self._is_top or not (self.tasks.is_attempting or self.tasks.is_running_here):
+            return
+        # The IMMUTABLE functions of an index build must not wait for a read barrier in each row.
+        if called.volatility != "i" or not self._block.statement.refuses_ddl:
+            self._begin_statement()
+            self._view = transaction.view()
 
     # ── cursors ───────────────────────────────────────────────────────────────────────────────────────────────────────
 

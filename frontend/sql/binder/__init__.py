@@ -112,7 +112,7 @@ def bind(
     binding = StatementBinding(
         catalog, () if stored else search_path, system, context, parameter_types, lifted, variables
     )
-    binding.view_depth = int(stored)
+    binding.view_depth, binding.follows_path = int(stored), True
     if principal is not None:
         binding.principal = principal
     try:

@@ -22,7 +22,7 @@ from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import expressions_of
 from frontend.types import oids
 from frontend.types.collations import DEFAULT_COLLATION, collation_names, locale_of, written_collation
-from frontend.types.collators import INDETERMINATE, Collator, collator_of, row_collator, string_form
+from frontend.types.collators import INDETERMINATE, Collator, collator_of, row_collator, same_order, string_form
 
 if TYPE_CHECKING:
     from frontend.sql.binder.statement import StatementBinding
@@ -50,6 +50,11 @@ class Derived(NamedTuple):
 
 
 NONE = Derived(0)
+
+RowOrder = tuple[tuple[int, Collator | None], ...]
+"""The type and collator of each field of a row. It is empty if the fields are unknown."""
+
+_RECORDS = (oids.RECORD, oids.RECORDARRAY)
 
 
 def derive(binding: StatementBinding, expression: logical.Expression) -> Derived:
@@ -112,7 +117,16 @@ def collation_of_column(binding: StatementBinding, column: logical.Column) -> in
 
 def field_collations(fields: Iterable[logical.Column]) -> tuple[int, ...]:
     """Return the `Record.collations` of a row with these fields."""
-    found = tuple([0 if field.collation in (CONFLICT, DEFAULT_COLLATION) else field.collation for field in fields])
+    return _unless_default([field.collation for field in fields])
+
+
+def row_collations(binding: StatementBinding, values: Iterable[logical.Expression]) -> tuple[int, ...]:
+    """Return the `Record.collations` of an anonymous record of these values."""
+    return _unless_default([derive(binding, value).oid for value in values])
+
+
+def _unless_default(collations: Iterable[int]) -> tuple[int, ...]:
+    found = tuple([0 if oid in (CONFLICT, DEFAULT_COLLATION) else oid for oid in collations])
     return found if any(found) else ()
 
 
@@ -128,6 +142,8 @@ def inherit(
     if binding.types.fact(column.type).collation:
         found = combine(binding, values)
         binding.collations[column.id] = found if is_call else Derived(found.oid)
+    elif column.type in _RECORDS:
+        binding.row_orders[column.id] = _common_order(binding, values)
     return column
 
 
@@ -155,20 +171,57 @@ def name_of_collation(binding: StatementBinding, value: logical.Expression) -> l
 def collator_for(binding: StatementBinding, operands: Sequence[logical.Expression]) -> Collator | None:
     """Return the collator for an operation on `operands`, the first of which gives the type. None means C."""
     first = operands[0]
-    if isinstance(first, logical.Cast) and first.type == oids.RECORD:
-        first = first.operand
-    shape = binding.types.shape_of(first, binding.shapes)
-    if first.type == oids.RECORDARRAY and isinstance(first, logical.ColumnRef):
-        shape = binding.shapes.get(first.id)
-    if isinstance(first, logical.RowConstructor) and first.type == oids.RECORD:
-        fields = tuple([collator_for(binding, [field]) for field in first.fields])
-        return row_collator(binding.catalog.database.locale, fields)
-    return _collator(binding, first.type, combine(binding, operands).oid, shape)
+    if first.type in _RECORDS:
+        order = next(filter(None, [_row_order(binding, each) for each in operands]), ())
+        return row_collator(binding.catalog.database.locale, tuple([collator for _, collator in order]))
+    return _collator(binding, first.type, combine(binding, operands).oid)
 
 
-def _collator(
-    binding: StatementBinding, type_oid: int, collation: int, shape: Sequence[logical.Column] | None = None
-) -> Collator | None:
+def _row_order(binding: StatementBinding, value: logical.Expression) -> RowOrder:
+    """Return how a row, or the rows in an array, are compared."""
+    types = binding.types
+    if value.type not in _RECORDS:
+        return _order_of_fields(binding, types.fields(types.element(value.type) or value.type))
+    match value:
+        case logical.RowConstructor(fields=fields):
+            return tuple([(field.type, collator_for(binding, [field])) for field in fields])
+        case logical.ColumnRef(id=identifier):
+            return binding.row_orders.get(identifier) or _order_of_fields(binding, binding.shapes.get(identifier))
+        case logical.ScalarSubquery(plan=plan) | logical.ArraySubquery(plan=plan):
+            return _row_order(binding, logical.ColumnRef(type=plan.columns[0].type, id=plan.columns[0].id))
+        case logical.CaseExpression(branches=branches, otherwise=otherwise):
+            return _common_order(binding, [*[result for _, result in branches], otherwise])
+        case logical.FieldSelect():
+            return ()
+    shape = types.shape_of(value, binding.shapes)
+    if shape or (isinstance(value, logical.Call | logical.SetReturningCall) and is_routine(value.proc_oid)):
+        return _order_of_fields(binding, shape)
+    return _common_order(binding, expressions_of(value))
+
+
+def _common_order(binding: StatementBinding, values: Iterable[logical.Expression]) -> RowOrder:
+    """Return the order of rows that come from any of `values`. Text with different collations cannot be compared."""
+    orders = [order for value in values if (order := _row_order(binding, value))]
+    if len({tuple([oid for oid, _ in order]) for order in orders}) != 1:
+        return ()
+    return tuple(
+        [
+            (oid, first if oid in _RECORDS or all(same_order(first, each) for _, each in others) else INDETERMINATE)
+            for (oid, first), *others in zip(*orders, strict=True)
+        ]
+    )
+
+
+def _order_of_fields(binding: StatementBinding, fields: Sequence[logical.Column] | None) -> RowOrder:
+    return tuple(
+        [
+            (field.type, _collator(binding, field.type, field.collation or binding.types.fact(field.type).collation))
+            for field in fields or ()
+        ]
+    )
+
+
+def _collator(binding: StatementBinding, type_oid: int, collation: int) -> Collator | None:
     catalog, types = binding.catalog, binding.types
     if collation:
         return INDETERMINATE if collation == CONFLICT else collator_of(locale_of(catalog, collation, type_oid))
@@ -178,10 +231,7 @@ def _collator(
         return collator_of(locale_of(catalog, DEFAULT_COLLATION, member))
     if member != oids.RECORD and not types.is_row(member):
         return None
-    fields = [
-        _collator(binding, field.type, field.collation or types.fact(field.type).collation)
-        for field in shape or types.fields(member) or ()
-    ]
+    fields = [collator for _, collator in _order_of_fields(binding, types.fields(member))]
     return row_collator(catalog.database.locale, tuple(fields))
 
 
@@ -231,7 +281,7 @@ def collated_call(
     `operands` are the call's arguments, or the values for which those are placeholders.
     """
     collator = collator_for(binding, operands)
-    if call.signature.startswith("ltree."):  # The type has no collation, but its patterns can ignore case.
+    if call.signature.startswith(("ltree.", "pg_trgm.")):  # These ignore case as the database's locale does.
         collator = _collator(binding, oids.TEXT, DEFAULT_COLLATION)
     if collator is None:
         return call

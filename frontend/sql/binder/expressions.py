@@ -23,7 +23,7 @@ from frontend.sql.binder.coercion import (
     to_common,
     unknown_to_text,
 )
-from frontend.sql.binder.collations import collator_for, standing_for
+from frontend.sql.binder.collations import collator_for, row_collations, standing_for
 from frontend.sql.binder.operations import call_by_name, equality_between, has_ordering, leftmost, make_operator
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.variables import find_variable, is_trigger_arguments, variable_or_column
@@ -410,7 +410,12 @@ def bind_row(query: Query, node: ast.Row) -> logical.Expression:
     names = tuple([f"f{place + 1}" for place in range(len(fields))])
     typmods = tuple([field.typmod for field in fields])
     return logical.RowConstructor(
-        type=oids.RECORD, fields=tuple(fields), names=names, typmods=typmods, position=node.position
+        type=oids.RECORD,
+        fields=tuple(fields),
+        names=names,
+        collations=row_collations(query.binding, fields),
+        typmods=typmods,
+        position=node.position,
     )
 
 

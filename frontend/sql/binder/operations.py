@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from functools import cache
 from typing import Literal, cast
 
@@ -150,15 +150,32 @@ def over_placeholders(
 
 def require_ordering(binding: StatementBinding, oid: int, position: int) -> None:
     """Raise 42883 if the type has no ordering operator."""
-    if oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid):
+    has_bad_field = _has_field_in(binding, oid, UNORDERED)
+    if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return
-    if find_operator(binding, "<", oid, oid) is None or not has_ordering(binding, oid):
+    if has_bad_field or find_operator(binding, "<", oid, oid) is None or not has_ordering(binding, oid):
         raise SqlError(
             "42883",
             f"could not identify an ordering operator for type {binding.types.name(oid)}",
             hint="Use an explicit ordering operator or modify the query.",
             position=position,
         )
+
+
+def _has_field_in(binding: StatementBinding, oid: int, wanted: Container[int]) -> bool:
+    """Check whether a composite type, or an array of one, has a field of one of these types at any depth."""
+    if oid < oids.FIRST_USER_OID or binding.view_depth:  # A view that an earlier release accepted keeps working.
+        return False
+    types, pending, seen = binding.types, [oid], set()
+    while pending:
+        base = types.base(pending.pop())[0]
+        if base in wanted:
+            return True
+        if base not in seen:
+            seen.add(base)
+            element = types.element(base)
+            pending += [element] if element else [field.type for field in types.fields(base) or ()]
+    return False
 
 
 def has_ordering(binding: StatementBinding, oid: int) -> bool:
@@ -172,14 +189,15 @@ def has_ordering(binding: StatementBinding, oid: int) -> bool:
 
 def require_equality(binding: StatementBinding, oid: int, position: int) -> None:
     """Raise 42883 if the type has no equality operator."""
-    if oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid):
+    has_bad_field = _has_field_in(binding, oid, UNEQUAL)
+    if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return
     types = binding.types
     element = types.element(oid)
     inner = oid
     while element and types.fact(inner).length == -1 and inner not in (oids.INT2VECTOR, oids.OIDVECTOR):
         inner, element = element, types.element(element)
-    if types.base(inner)[0] in UNEQUAL or find_operator(binding, "=", inner, inner) is None:
+    if has_bad_field or types.base(inner)[0] in UNEQUAL or find_operator(binding, "=", inner, inner) is None:
         raise SqlError(
             "42883",
             f"could not identify an equality operator for type {binding.types.name(oid)}",

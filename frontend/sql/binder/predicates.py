@@ -419,8 +419,8 @@ def compare_rows(
     right_values = [coerce(binding, two, item.arguments[1], "i") for two, item in zip(right, resolved, strict=True)]
     pairs = []
     for one, two in zip(left_values, right_values, strict=True):
-        less = resolve_operator(binding, "<", one.type, two.type, position)
-        equal = resolve_operator(binding, "=", one.type, two.type, position)
+        less = resolve_operator(binding, "<", one.type, two.type, position, schema)
+        equal = resolve_operator(binding, "=", one.type, two.type, position, schema)
         below, same = [over_placeholders(binding, each, position, (one, two)) for each in (less, equal)]
         pairs.append((below, same))
     return logical.RowComparison(

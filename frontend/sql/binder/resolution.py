@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from frontend.builtin.installed_extensions import extension_operators
+from frontend.builtin.installed_extensions import extension_operators, schema_of
 from frontend.builtin.lookup import functions_named, is_routine, written_name
 from frontend.builtin.procs import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
 from frontend.errors import SqlError
@@ -84,7 +84,9 @@ def resolve_operator(
     Raises 42883 if there is no match and 42725 if the match is ambiguous.
     """
     result = None
-    if schema in (None, "pg_catalog") or binding.catalog.extensions:
+    if binding.catalog.extensions and schema is None:
+        result = _operator_in_path(binding, name, left, right, position)
+    if result is None and (schema in (None, "pg_catalog") or binding.catalog.extensions):
         result = find_operator(binding, name, left, right, position, schema)
     if result is None:
         types = binding.types
@@ -100,12 +102,33 @@ def resolve_operator(
     return result
 
 
-def find_operator(
-    binding: StatementBinding, name: str, left: int, right: int, position: int = 0, schema: str | None = None
+def _operator_in_path(
+    binding: StatementBinding, name: str, left: int, right: int, position: int
 ) -> ResolvedOperator | None:
-    """Return the operator for the given operand types, or None. Raise 42725 if it is ambiguous."""
+    """Return the operator that the search path selects, or None if there is none or the text is a stored definition."""
+    if not binding.follows_path or binding.view_depth or (binding.variables and binding.variables.is_stored):
+        return None
+    keys = extension_operators(binding.catalog, name, None)
+    visible = [key for key in keys if schema_of(binding.catalog, key) in binding.search_path]
+    return find_operator(binding, name, left, right, position, among=(name, *visible))
+
+
+def find_operator(
+    binding: StatementBinding,
+    name: str,
+    left: int,
+    right: int,
+    position: int = 0,
+    schema: str | None = None,
+    among: tuple[str, ...] = (),
+) -> ResolvedOperator | None:
+    """Return the operator for the given operand types, or None. Raise 42725 if it is ambiguous.
+
+    Args:
+        among: The `operators_by_name` keys to search, if not all that `name` and `schema` stand for.
+    """
     left, right = binding.types.plain(left), binding.types.plain(right)
-    spellings = _spellings(binding, name, schema)
+    spellings = among or _spellings(binding, name, schema)
     key = (spellings, left, right)
     known = _operator_cache.get(key)
     if known is not None:

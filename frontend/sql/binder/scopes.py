@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.collations import Derived
+from frontend.sql.binder.collations import Derived, row_collations
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
@@ -666,7 +666,10 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
     elif isinstance(source, FunctionSource) and source.row_type != oids.RECORD:
         row_type, names = source.row_type, tuple([column.name for column in source.plan.columns])
     typmods = tuple([column.typmod for column in columns])
-    row = logical.RowConstructor(type=row_type, fields=tuple(columns), names=names, typmods=typmods, position=position)
+    collations = row_collations(query.binding, columns) if row_type == oids.RECORD else ()
+    row = logical.RowConstructor(
+        type=row_type, fields=tuple(columns), names=names, collations=collations, typmods=typmods, position=position
+    )
     if source is None or not source.nullable:
         return row
     missing: logical.Expression

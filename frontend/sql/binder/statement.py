@@ -22,7 +22,7 @@ from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
 from frontend.settings.settings import split_identifiers
-from frontend.sql.binder.collations import Derived, derive, inherit
+from frontend.sql.binder.collations import Derived, RowOrder, derive, inherit
 from frontend.sql.binder.definitions import StoredLiteral, Tree, stored_tree
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
@@ -216,6 +216,8 @@ class StatementBinding:
             bound. None means the session's current role. It changes inside views (`inside_view`).
         collations: The collation of each column, by id. A column that is not listed has that of its type.
         common_table: The innermost WITH query whose text is being bound, or None.
+        follows_path: Operators in the search path hide those of extensions outside it, except in stored text. False for
+            text that will be stored, because that does not record the schemas of operators.
         functions: The pg_proc OIDs of all functions that the statement calls.
         constraints: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns, and
             of the constraints that it names in ON CONFLICT. Keys used inside views are excluded.
@@ -234,6 +236,7 @@ class StatementBinding:
     """
 
     expands_views = True
+    follows_path = False
 
     def __init__(
         self,
@@ -288,6 +291,11 @@ class StatementBinding:
     def principal(self) -> Principal:
         """Return the role and catalog that select the policies. They stay the same for the whole binding."""
         return self.context.principal
+
+    @cached_property
+    def row_orders(self) -> dict[int, RowOrder]:
+        """Return how the anonymous records in a column, or in its arrays, are compared, by column id."""
+        return {}
 
     def use_operator(self, operator: Operator, position: int) -> None:
         """Report the operator that was resolved at a text position. Only a subclass records it."""

@@ -354,7 +354,14 @@ class Expressions:
     def routine_call(self, method: str, call: logical.Call | logical.SetReturningCall, codes: Sequence[str]) -> str:
         """Return the source that runs a user-defined function through a method of `Context.routines`."""
         columns = tuple([(column.name, column.type, column.typmod) for column in call.columns])
-        types = tuple([argument.type for argument in call.arguments])
+        types = tuple(
+            [
+                each.operand.type
+                if isinstance(each, logical.Cast) and each.implicit and each.type == oids.RECORD
+                else each.type
+                for each in call.arguments
+            ]
+        )
         site = CallSite(call.proc_oid, types, call.type, columns, collation=call.input_collation)
         arguments = "".join([f"{code}, " for code in codes])
         return f"{self.function.need('context')}.routines.{method}({self.module.bind(site, 'site')}, ({arguments}))"

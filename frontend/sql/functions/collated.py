@@ -35,8 +35,8 @@ from frontend.types.collators import INDETERMINATE, Collator
 
 # The functions of these modules are looked up below.
 for _module in (
-    "aggregation.ordered_aggregates", "extensions.citext", "extensions.ltree", "json.json_paths",
-    "numeric.mathematics", "other_types.arrays", "text.pattern_matching", "text.strings",
+    "aggregation.ordered_aggregates", "extensions.citext", "extensions.ltree", "extensions.pg_trgm",
+    "json.json_paths", "numeric.mathematics", "other_types.arrays", "text.pattern_matching", "text.strings",
 ):  # fmt: skip
     import_module(f"frontend.sql.functions.{_module}")
 
@@ -254,6 +254,17 @@ for _signature in ("substring(text,text)", "substring(text,text,text)"):
 @_by_character_type("substring searches")
 def _search(signature: str, ctype: CharacterType) -> Any:
     return _with_keywords(signature, ctype=ctype)
+
+
+@_collated(*[name for name in _SIGNATURES if name.startswith("pg_trgm.")])
+def _trigrams(signature: str, collator: Collator, type_oid: int) -> ScalarImplementation | None:
+    ordinary, lower = SCALARS[signature], character_type(collator.locale.ctype).lower_each
+    if lower("I") == "i":
+        return None
+    return replace(
+        ordinary,
+        call=lambda *values: ordinary.call(*[lower(each) if isinstance(each, str) else each for each in values]),
+    )
 
 
 def _bytewise(purpose: str, signature: str, collator: Collator, type_oid: int) -> Any:

@@ -587,7 +587,8 @@ def inverted_search(
         for condition in conditions:
             if not isinstance(condition, logical.Call) or len(condition.arguments) != 2:
                 continue
-            if (collator := condition.collator) is not None and (not collator.is_exact or collator.has_tailored_case):
+            collator = None if condition.operator == "%" else condition.collator
+            if collator is not None and (not collator.is_exact or collator.has_tailored_case):
                 continue  # The entries are computed without regard to the collation.
             left, right = condition.arguments
             operator = condition.operator

@@ -11,6 +11,7 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size, value_bytes
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.trigger_data import Row
+from frontend.sql.binder.collations import field_collations
 from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.types import POLYMORPHIC, stored_fields
 from frontend.sql.parser.nonstandard_strings import require_standard
@@ -20,7 +21,7 @@ from frontend.types import oids
 from frontend.types.representations import checked_encoder
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Routine, Table, View
-from storage.encoding.records import record_class_for
+from storage.encoding.records import Record, record_class_for
 
 
 def validate(context: Context, routine: Routine) -> None:
@@ -52,11 +53,31 @@ def compile_routine(context: Context, routine: Routine, site: CallSite, scope: i
         body = sql_functions.compile_body(context, routine, types, scope)
     else:
         body = plpgsql.compile_body(context, routine, types, scope, site)
+    records = {
+        place: record_class_for(fields, field_collations(fields))
+        for place, (wanted, given) in enumerate(zip(routine.signature, site.argument_types, strict=False))
+        if wanted == oids.RECORD and (fields := types.binding.types.fields(given))
+    }
+    if records:
+        body = _with_described_records(body, records)
     relation = context.catalog.objects.get(site.relation)
     if routine.is_security_definer:
         declared = (relation.type, relation.type) if isinstance(relation, Table | View) else routine.signature
         body = _with_checked_arguments(body, [_argument_column(context.catalog, oid) for oid in declared])
     return _as_trigger(body, relation) if isinstance(relation, Table | View) else body
+
+
+def _with_described_records(body: Body, records: dict[int, type[Record]]) -> Body:
+    """Give composite values that are passed as `record` the collations and modifiers of their types, by position."""
+
+    def run(session: Any, context: Context, arguments: Sequence[Any]) -> Any:
+        values = list(arguments)
+        for place, record in records.items():
+            if getattr(values[place], "types", None) == record.types:
+                values[place] = record(values[place])
+        return body(session, context, values)
+
+    return run
 
 
 def _argument_column(catalog: Catalog, oid: int) -> Column | None:

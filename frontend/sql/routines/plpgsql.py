@@ -35,7 +35,7 @@ from frontend.sql.parser.ast import plpgsql as tree
 from frontend.sql.parser.plpgsql import STACKED_ITEMS, parse_body
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, row_variables, sites, statements
-from frontend.sql.routines.results import ALL, ON_DEMAND
+from frontend.sql.routines.results import ALL, ON_DEMAND, WITHOUT_QUERIES
 from frontend.sql.routines.stack import PLACES
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
@@ -174,6 +174,13 @@ def _like(variable: tree.Variable, source: logical.Column) -> logical.Column:
     )
 
 
+def _may_query(used: object) -> bool:
+    """Check whether an object that a body's code uses can run a query or call a routine."""
+    if isinstance(used, sites.Evaluation):
+        return used.in_place is None
+    return isinstance(used, sites.Query | statements.Dynamic) or used is statements.open_cursor
+
+
 class _Loop:
     """A Python loop that is being generated.
 
@@ -242,6 +249,8 @@ class _Compiler:
         self.function.finish()
         self.module.names[PLACES] = self.places
         body: Body = self.module.execute("routine")["routine"]
+        if not any(map(_may_query, self.module.names.values())):
+            WITHOUT_QUERIES.add(body)
         return body
 
     # ── pieces of source ───────────────────────────────────────────────────────────────────────────────────────────

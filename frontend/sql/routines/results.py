@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 from storage.encoding.records import Record
 
@@ -29,3 +30,7 @@ class Result(NamedTuple):
     processed: int
     record: type[Record] | None
     fetch: Callable[[bool], Iterator[Any]] | None = None
+
+
+WITHOUT_QUERIES: WeakSet[object] = WeakSet()
+"""The compiled bodies that run no query and call no routine, and so need no snapshot."""

@@ -202,7 +202,9 @@ class Site:
     def new_query(self, context: Context, variables: binder.Variables) -> binder.Query:
         """Return a query level at which to bind expressions over the variables."""
         path = context.search_path
-        return binder.Query(binder.StatementBinding(context.definitions, path, registry, context, variables=variables))
+        binding = binder.StatementBinding(context.definitions, path, registry, context, variables=variables)
+        binding.follows_path = True
+        return binder.Query(binding)
 
     def locate(self, error: SqlError) -> None:
         """Make an error's position refer to the site's text, because it does not refer to the client's statement."""

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import STATEMENT_METHODS
@@ -20,7 +21,7 @@ from frontend.sql.parser.statements import parse, parse_standard_body
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk
 from frontend.sql.routines import conversions, sites
-from frontend.sql.routines.results import ALL, Result
+from frontend.sql.routines.results import ALL, WITHOUT_QUERIES, Result
 from frontend.sql.routines.signatures import Body, CallTypes
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
@@ -207,8 +208,12 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     function = _SqlFunction(routine, types, scope)
     if (expression := function.expression) is not None:
         try:
-            if expression.bind_simple(expression.new_query(context, expression.binder_variables(None))) is not None:
-                return function.evaluate
+            query = expression.new_query(context, expression.binder_variables(None))
+            if expression.bind_simple(query) is not None:
+                body = function.evaluate
+                if not any(map(is_routine, query.binding.functions)):
+                    WITHOUT_QUERIES.add(body)
+                return body
         except SqlError:
             return function.run  # It raises the error again, with its position.
     return function.run

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from msgspec.structs import astuple
+
 from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSION_METHODS
-from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.installed_extensions import installed_casts, installed_functions, installed_operators
 from frontend.builtin.procs import QUALIFIED_PROCS, newer_procs
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS, Row, rows_of
@@ -18,8 +20,20 @@ def _builtin(name: str) -> Callable[[Context], Iterable[Row]]:
     return lambda context: catalog_rows.builtin_rows(name)
 
 
-for _name in ("pg_amop", "pg_amproc", "pg_cast", "pg_language", "pg_operator", "pg_tablespace"):
+for _name in ("pg_amop", "pg_amproc", "pg_language", "pg_tablespace"):
     rows_of("pg_catalog", _name)(_builtin(_name))
+
+
+@rows_of("pg_catalog", "pg_cast")
+def _pg_cast(context: Context) -> Iterable[Row]:
+    return [*catalog_rows.builtin_rows("pg_cast"), *[astuple(cast) for _, cast in installed_casts(context.catalog)]]
+
+
+@rows_of("pg_catalog", "pg_operator")
+def _pg_operator(context: Context) -> Iterable[Row]:
+    yield from catalog_rows.builtin_rows("pg_operator")
+    for extension, operator in installed_operators(context.catalog):
+        yield (operator.oid, operator.symbol, extension.schema, extension.owner, *astuple(operator)[2:], 0, 0)
 
 
 @rows_of("pg_catalog", "pg_am")

@@ -28,11 +28,13 @@ from frontend.sql.system_catalog.relations import (
     ACCESS_METHOD_OID,
     ATTRDEF_OID,
     BOUND_PREFIX,
+    CAST_OID,
     CLASS_OID,
     CONSTRAINT_OID,
     NAMESPACE_OID,
     OPERATOR_CLASS_OID,
     OPERATOR_FAMILY_OID,
+    OPERATOR_OID,
     POLICY_OID,
     PROC_OID,
     PUBLICATION_NAMESPACE_OID,
@@ -505,6 +507,11 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
     if class_oid in (CONSTRAINT_OID, ATTRDEF_OID, POLICY_OID, REWRITE_OID, TRIGGER_OID):
         text, on = next((each[2:] for each in _parts(context) if each[:2] == (class_oid, oid)), (None, None))
         return text if on is None else f"{text} {object_kind(on)} {object_ddl.relation_text(context, on)}"
+    if class_oid == CAST_OID:
+        casts = registry.find("pg_catalog", "pg_cast")
+        assert casts is not None
+        types = [object_ddl.type_text(context, each) for row in casts.lookup(0, oid, context) for each in row[1:3]]
+        return f"cast from {' to '.join(types)}" if types else None
     if class_oid in _NAMED:
         kind, to_text = _NAMED[class_oid]
         name = to_text(oid, context)
@@ -573,6 +580,7 @@ def _listed(relation_name: str, oid: int, context: Context) -> str | None:
 
 
 _NAMED: dict[int, tuple[str, Callable[[int, Context], str | None]]] = {
+    OPERATOR_OID: ("operator", object_names.signature_to_text),
     PROC_OID: ("function", object_names.procedure_to_text),
     NAMESPACE_OID: ("schema", object_names.schema_to_text),
     LANGUAGE_CLASS_OID: ("language", partial(_listed, "pg_language")),

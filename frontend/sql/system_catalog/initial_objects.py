@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from frontend.access.privileges import OWN_RELATION_ACL, initial_acls
 from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSION_METHODS, EXTENSIONS
-from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.installed_extensions import installed_casts, installed_functions, installed_operators
 from frontend.builtin.procs import SYS_PROCS
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog import registry
@@ -20,11 +20,13 @@ from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.sql.system_catalog.relations import (
     ACCESS_METHOD_OID,
+    CAST_OID,
     CLASS_OID,
     EXTENSION_OID,
     NAMESPACE_OID,
     OPERATOR_CLASS_OID,
     OPERATOR_FAMILY_OID,
+    OPERATOR_OID,
     PROC_OID,
     TYPE_OID,
     extension_operator_classes,
@@ -108,6 +110,10 @@ def extension_members(context: Context) -> Iterator[Row]:
         yield (class_oid, oid, 0, EXTENSION_OID, PLPGSQL_EXTENSION_OID, 0, "e")
     for extension, proc in installed_functions(context.catalog):
         yield (PROC_OID, proc.oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+    for extension, operator in installed_operators(context.catalog):
+        yield (OPERATOR_OID, operator.oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+    for extension, cast in installed_casts(context.catalog):
+        yield (CAST_OID, cast.oid, 0, EXTENSION_OID, extension.oid, 0, "e")
     for extension, row in extension_operator_classes(context.catalog):
         for class_oid in (OPERATOR_CLASS_OID, OPERATOR_FAMILY_OID):
             yield (class_oid, row[0], 0, EXTENSION_OID, extension.oid, 0, "e")

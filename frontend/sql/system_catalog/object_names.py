@@ -10,9 +10,10 @@ import re
 from functools import cache
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import functions_named, searched_schemas, written_name
-from frontend.builtin.procs import Proc, operator_by_oid, operator_named, operators_by_name
+from frontend.builtin.procs import Operator, Proc, operator_by_oid, operators_by_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.missing_members import refuse_missing
@@ -251,18 +252,35 @@ def function_from_text(text: str, context: Context) -> int:
     return found[0].oid
 
 
-def operator_to_text(oid: int, context: Context) -> str | None:
-    """Format a regoper as the operator's name, qualified if overloaded. Return None if the OID is unknown."""
+def _operator(oid: int, context: Context) -> tuple[str, Operator] | None:
+    """Return (schema, operator) for a built-in operator or one of an installed extension, or else None."""
     try:
-        name = operator_by_oid(oid).name
+        operator = operator_by_oid(oid)
+        return schema_of(context.catalog, operator.name) if "." in operator.name else "pg_catalog", operator
     except KeyError:
         return None
-    return name if len(operators_by_name(name)) == 1 else f"pg_catalog.{name}"
+
+
+def _operators_named(text: str, context: Context) -> list[Operator]:
+    """Return the operators that a possibly qualified name can mean."""
+    *qualifiers, name = split_name(text)
+    catalog, schemas = context.catalog, qualifiers[-1:] or ["pg_catalog", *context.search_path]
+    keys = [f"{each}.{name}" for each in catalog.extensions if schema_of(catalog, each) in schemas]
+    return [each for key in [name] * ("pg_catalog" in schemas) + keys for each in operators_by_name(key)]
+
+
+def operator_to_text(oid: int, context: Context) -> str | None:
+    """Format a regoper as the operator's name, qualified if overloaded. Return None if the OID is unknown."""
+    if (found := _operator(oid, context)) is None:
+        return None
+    schema, operator = found
+    is_unique = _operators_named(operator.symbol, context) == [operator]
+    return operator.symbol if is_unique else f"{quote_identifier(schema)}.{operator.symbol}"
 
 
 def operator_from_text(text: str, context: Context) -> int:
     """Parse a regoper: return the operator's OID. Raise 42883 if there is none, 42725 if it is overloaded."""
-    found = operators_by_name(text.strip().removeprefix("pg_catalog."))
+    found = _operators_named(text, context)
     if not found:
         raise SqlError("42883", f"operator does not exist: {text}")
     if len(found) > 1:
@@ -272,12 +290,12 @@ def operator_from_text(text: str, context: Context) -> int:
 
 def signature_to_text(oid: int, context: Context) -> str | None:
     """Format a regoperator as `name(left,right)`, or return None if the OID is unknown."""
-    try:
-        operator = operator_by_oid(oid)
-    except KeyError:
+    if (found := _operator(oid, context)) is None:
         return None
-    left = format_type(operator.left) if operator.left else "NONE"
-    return f"{operator.name}({left},{format_type(operator.right)})"
+    schema, operator = found
+    prefix = "" if schema in ("pg_catalog", *context.search_path) else f"{quote_identifier(schema)}."
+    left = type_text(context, operator.left) if operator.left else "NONE"
+    return f"{prefix}{operator.symbol}({left},{type_text(context, operator.right)})"
 
 
 def signature_from_text(text: str, context: Context) -> int:
@@ -287,7 +305,8 @@ def signature_from_text(text: str, context: Context) -> int:
     if len(types) != 2:
         raise SqlError("42P02", "missing argument", hint="Use NONE to denote the missing argument of a unary operator.")
     left = 0 if types[0].upper() == "NONE" else type_from_text(types[0], context)
-    found = operator_named(name.strip().removeprefix("pg_catalog."), left, type_from_text(types[1], context))
+    operands = left, type_from_text(types[1], context)
+    found = next((each for each in _operators_named(name, context) if (each.left, each.right) == operands), None)
     if found is None:
         raise SqlError("42883", f"operator does not exist: {text}")
     return found.oid

@@ -1,6 +1,6 @@
 """Adds the schemas of extension operators to stored SQL text that is being printed.
 
-Stored text has no such schemas, because Boreal finds these operators under any search path. PostgreSQL does not, and
+Stored text has no such schemas, because Boreal finds its operators under any search path. PostgreSQL does not, and
 pg_dump's scripts run with an empty one. Only binding the text tells which operators it uses. Syntax that has no place
 for a schema, such as LIKE, is first replaced by the operators that it stands for.
 """

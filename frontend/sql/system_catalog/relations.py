@@ -78,6 +78,8 @@ ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3
 }
 """The OID of each access method in pg_am."""
 ACCESS_METHOD_OID = 2601
+CAST_OID = 2605
+OPERATOR_OID = 2617
 OPERATOR_CLASS_OID = 2616
 OPERATOR_FAMILY_OID = 2753
 

@@ -35,8 +35,8 @@ LANGUAGES = (
     "romanian", "russian", "serbian", "spanish", "swedish", "tamil", "turkish", "yiddish",
 )  # fmt: skip
 WITH_STOP_WORDS = frozenset({
-    "danish", "dutch", "english", "finnish", "french", "german", "hungarian", "italian", "norwegian", "portuguese",
-    "russian", "spanish", "swedish",
+    "danish", "dutch", "english", "finnish", "french", "german", "hungarian", "italian", "nepali", "norwegian",
+    "portuguese", "russian", "spanish", "swedish", "turkish",
 })  # fmt: skip
 
 

@@ -169,6 +169,27 @@ def test_a_function_in_ddl_does_not_read_new_rows_through_an_old_schema(db: Conn
     assert result.result().execute("SELECT count(x) FROM t").fetchall() == [(0,)]
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        "plpgsql AS $$DECLARE n int := count(*) FROM t; BEGIN PERFORM waits(); RETURN count(*) - n FROM t; END$$",
+        "plpgsql AS 'BEGIN RETURN rows_of_t() + waits() - rows_of_t(); END'",
+        "sql RETURN rows_of_t() + waits() - rows_of_t()",
+    ],
+)
+@pytest.mark.parametrize("kind", ["STABLE", "IMMUTABLE"])
+def test_a_read_only_function_that_do_calls_has_one_snapshot(
+    db: Connection, other: Connection, body: str, kind: str
+) -> None:
+    db.execute(f"""CREATE FUNCTION rows_of_t() RETURNS int {kind} RETURN (SELECT count(*) FROM t);
+        CREATE FUNCTION waits() RETURNS int {kind} LANGUAGE sql AS 'SELECT pg_advisory_xact_lock(45); SELECT 0';
+        CREATE FUNCTION growth() RETURNS int {kind} LANGUAGE {body}""")
+    db.execute("BEGIN; SELECT pg_advisory_xact_lock(45)")
+    with while_waiting(db, partial(other.execute, "DO 'BEGIN ASSERT growth() = 0; END'")) as result:
+        db.execute("INSERT INTO t VALUES (3, 3)")
+    result.result()
+
+
 @pytest.mark.parametrize("body", ["n := ({})", "OPEN c FOR {}; FETCH c INTO n; CLOSE c"])
 def test_a_stable_function_does_not_read_old_rows_through_a_new_index(
     db: Connection, other: Connection, body: str

@@ -102,8 +102,8 @@ def _objects(environment: DdlEnvironment) -> list[CatalogObject]:
 def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnvironment) -> CatalogObject:
     """Return the object without the privileges granted to or by these roles, and those that depend on them.
 
-    As in PostgreSQL, a grant remains unless the current role could revoke it, as its grantor or as the owner. The
-    built-in ACLs of other databases are not changed.
+    As in PostgreSQL, a grant remains unless the current role could revoke it, as its grantor or as the owner. It
+    causes a warning. The built-in ACLs of other databases are not changed.
     """
     catalog, may_act_as = environment.draft.catalog, environment.context.principal.has_privileges_of
 
@@ -114,6 +114,11 @@ def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnviro
         for to, by, _ in acl:
             if by in roles or (to in roles and (may_act_as(by) or may_act_as(owner))):
                 acl = revoked(Access(kind, item.owner, acl), by, to, GRANTABLE_PRIVILEGES[kind], False, True, held)
+        for to, by, _ in acl:
+            if to in roles:
+                grantee, grantor = catalog.objects[to].name, catalog.objects[by].name
+                message = f'role "{grantee}" keeps the privileges that role "{grantor}" has granted for "{item.name}"'
+                environment.context.notice("01006", message, severity="WARNING")
         return acl
 
     if item.acl and item.owner not in roles:

@@ -41,8 +41,9 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.walk import walk
 from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
-from storage.catalog.objects import Column, Table
+from storage.catalog.objects import Column, Routine, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -105,7 +106,24 @@ def with_typed_literals(environment: DdlEnvironment, text: str, before: Table, a
     if len(dict(typed)) < len(typed):
         raise unsupported("changing a type of a stored literal that is compared with values of different types")
     write_types(tree, dict(typed), Types(environment.draft.catalog))
+    _warn_of_overloads(environment, tree, before, after)
     return tree
+
+
+def _warn_of_overloads(environment: DdlEnvironment, tree: ast.Expression, before: Table, after: Table) -> None:
+    """Warn of each call for which PostgreSQL might select another overload because a column's type changes.
+
+    The call is not resolved again to find out, since that could run the code of a role that has added an overload.
+    """
+    catalog, old_types = environment.draft.catalog, {each.number: each.type for each in before.columns}
+    changed = {each.name for each in after.columns if each.type != old_types.get(each.number)}
+    for call in ast.nodes(tree):
+        if isinstance(call, ast.FunctionCall) and isinstance(routine := catalog.objects.get(call.oid), Routine):
+            used = {name for each in ast.nodes(call) if isinstance(each, ast.ColumnReference) for name in each.names}
+            if used & changed and len(catalog.members(Routine, routine.schema, routine.name)) > 1:
+                called = member_name(catalog, routine, environment.context.search_path)
+                message = f'a definition on table "{after.name}" still calls {called}, which has other overloads'
+                environment.context.notice("01000", message, severity="WARNING")
 
 
 def _bind(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from frontend.builtin.installed_extensions import installed_functions, schema_of
-from frontend.builtin.procs import QUALIFIED_PROCS
+from frontend.builtin.procs import QUALIFIED_PROCS, operator_by_oid
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
@@ -62,6 +62,8 @@ def _built_in(relation: str) -> Callable[[Context, int], bool | None]:
             return members.is_visible(context.catalog, routine, context.search_path)
         if _lookup(relation, oid, context) is None:
             return None
+        if relation == "pg_operator" and "." in (name := operator_by_oid(oid).name):
+            return schema_of(context.catalog, name) in context.search_path
         for extension, proc in installed_functions(context.catalog) if relation == "pg_proc" else ():
             if proc.oid == oid:
                 return schema_of(context.catalog, extension.name) in context.search_path
