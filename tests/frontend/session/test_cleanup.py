@@ -394,7 +394,7 @@ def test_a_stable_function_does_not_use_an_index_that_its_view_lacks(db: Connect
             CREATE FUNCTION counted() RETURNS int STABLE LANGUAGE plpgsql AS
               'DECLARE c CURSOR FOR SELECT count(*) FROM x WHERE v = 5; n int; BEGIN {read}; RETURN n; END'
         """)
-        with pytest.raises(errors.ObjectInUse), db.transaction():
-            db.execute("SELECT build(), counted()")
+        with db.transaction(force_rollback=True):
+            assert db.execute("SELECT build(), counted()").fetchall() == [("", 1)]
         db.execute("SELECT build()")
         assert db.execute("SELECT counted()").fetchall() == [(1,)]
