@@ -129,6 +129,15 @@ FAMILIES = [
         UPDATE t SET a = 2
         DELETE FROM p WHERE id = 2""",
     ),
+    (
+        """CREATE TABLE t (a int) PARTITION BY LIST (a); CREATE TABLE d PARTITION OF t DEFAULT; CREATE TABLE n (a int);
+        INSERT INTO t VALUES (1); CREATE VIEW w AS TABLE t; CREATE VIEW v AS TABLE w""",
+        """CREATE OR REPLACE VIEW v AS TABLE n; INSERT INTO n TABLE t
+        ALTER VIEW v RENAME TO o; CREATE TABLE v AS TABLE o; DROP VIEW o
+        ALTER TABLE t RENAME TO o; CREATE TABLE t AS TABLE o""",
+        """INSERT INTO v VALUES (2)
+        DELETE FROM v""",
+    ),
 ]
 
 

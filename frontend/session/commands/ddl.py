@@ -19,7 +19,7 @@ from frontend.offload.tasks import TICK, Signal, is_sleep
 from frontend.services.index_derivation import derive_index
 from frontend.session.commands.transactions import require_outside_block
 from frontend.session.state.client import clients_of
-from frontend.session.state.table_locks import checks_of, take_locks
+from frontend.session.state.table_locks import checks_below, checks_of, take_locks
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
@@ -87,8 +87,11 @@ class SessionEnvironment:
 
     def lock_tables(self, relations: Iterable[Table | View], mode: int) -> None:
         """Lock relations until the transaction ends, or raise `LockConflict`."""
-        block = self._client.block
-        checks_of(block).add_locks(self.transaction, take_locks(block, relations, mode, is_ddl=True))
+        block, services = self._client.block, self._client.services
+        locks = take_locks(block, relations, mode, is_ddl=True)
+        if not (self.transaction.takes_locks and (services.options.is_alone or services.region.fixed_coordinator)):
+            locks += checks_below(block.snapshot_catalog, locks)
+        checks_of(block).add_locks(self.transaction, locks)
 
     def types_in_other_sessions(self) -> list[int]:
         """Return the OIDs of the column types in the temporary tables of this node's other sessions."""

@@ -9,12 +9,16 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
 from frontend.sql.ddl.draft import object_key
-from frontend.transaction.lock_modes import BLOCKS_WRITERS, CONFLICTS, ROW_EXCLUSIVE, SHARE
+from frontend.sql.system_catalog.updatability import is_updatable
+from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, BLOCKS_WRITERS, CONFLICTS, ROW_EXCLUSIVE, SHARE
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import SchemaChecks, TableLock, row_range
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Table, View, is_temporary
+from storage.catalog.partitions import with_descendants
 
 if TYPE_CHECKING:
     from frontend.services.plans.plan_cache import PlannedStatement
@@ -22,6 +26,7 @@ if TYPE_CHECKING:
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.transaction.transaction import Transaction
 
+_OPERATIONS = ("DELETE", "INSERT", "UPDATE")
 _LOCK_PREFIX = object_key(0)
 """Begins keys that are only locked, and never written."""
 
@@ -69,6 +74,25 @@ def take_locks(
             if may_retry and block.has_missed({}, ranges, {lock.dependency: 0 for lock in new}):
                 raise MustRetry
     return locks
+
+
+def checks_below(catalog: Catalog, locks: list[TableLock]) -> list[TableLock]:
+    """Repeat each ACCESS EXCLUSIVE lock for the rows that can be written through its view or parent table.
+
+    An event does not show through which relation a row was written, so direct writes conflict too. A transaction whose
+    locks reach all writers therefore does without these checks.
+    """
+    found = []
+    for lock in locks:
+        reached = [lock.oid] if lock.mode == ACCESS_EXCLUSIVE else []
+        for item in map(catalog.objects.get, reached):  # The list grows.
+            if isinstance(item, Table):
+                found += [lock._replace(storage=each.storage) for each in with_descendants(catalog, item)]
+            elif isinstance(item, View) and (
+                item.triggers or any(is_updatable(plain_context(catalog), item, each, True) for each in _OPERATIONS)
+            ):
+                reached += [oid for oid in item.depends_on if oid not in reached]
+    return found
 
 
 def _is_implied(lock: TableLock, held: list[int]) -> bool:

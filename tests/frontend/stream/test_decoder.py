@@ -48,8 +48,8 @@ class Model:
         self.dropped: list[int] = []
 
     def apply(self, part: Part) -> None:
-        self.dropped += [relation.oid for relation, is_dropped in part.definitions if is_dropped]
-        for relation, is_dropped in part.definitions:
+        self.dropped += [relation.oid for relation, is_dropped, *_ in part.definitions if is_dropped]
+        for relation, is_dropped, *_ in part.definitions:
             if not is_dropped:
                 old = self.relations.get(relation.oid)
                 rows = [relation.decode(encode_row(row)) for row in self.tables.get(relation.oid, [])]

@@ -66,6 +66,23 @@ def sessions(boreal: Server) -> Iterator[Sessions]:
         yield both
 
 
+@pytest.mark.parametrize(
+    ("migration", "name"),
+    [
+        ("CREATE OR REPLACE VIEW v AS SELECT a AS id FROM loose; INSERT INTO loose SELECT id FROM t", "v"),
+        ("ALTER VIEW v RENAME TO o; CREATE TABLE v AS TABLE o", "v"),
+        ("ALTER TABLE whole RENAME TO o; CREATE TABLE whole AS TABLE o", "whole"),
+    ],
+)
+def test_a_migration_conflicts_with_a_write_through_its_relation(sessions: Sessions, migration: str, name: str) -> None:
+    one, two = sessions
+    two.execute("DELETE FROM t")
+    one.execute(f"{RR}; {migration}")
+    two.execute(f"INSERT INTO {name} VALUES (1)")
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        one.execute("COMMIT")
+
+
 def _refused_modes(sessions: Sessions, sql: str) -> set[tuple[str, str]]:
     one, two = sessions
     one.execute(f"BEGIN; {sql}")
