@@ -38,6 +38,7 @@ from frontend.sql.planner.leakproof import (
     is_leakproof,
     leaking_columns,
     may_fail_for_hidden_row,
+    may_leak,
     may_substitute,
     stable_operand,
 )
@@ -490,10 +491,19 @@ def _push_filter(plan: logical.Filter, conditions: list[logical.Expression]) -> 
         return push(plan.input, [*mine, *conditions])
     down: list[logical.Expression] = []
     above: list[logical.Expression] = []
-    for part in mine:  # Only a subquery may overtake a condition that is written before it.
-        may_move = not above or (_movable(part) and has_subquery(part))
+    for part in mine:
+        may_move = not above or _may_overtake(part, above)
         (down if may_move and _guards(part, plan.input) else above).append(part)
     return filtered(filtered(push(plan.input, down), above), conditions)
+
+
+def _may_overtake(condition: logical.Expression, earlier: list[logical.Expression]) -> bool:
+    """Check for a subquery condition that does not rely on the `earlier` ones to remove rows for which it fails."""
+    if not _movable(condition) or not has_subquery(condition):
+        return False
+    parts = [item for item in walk.find(condition, logical.Expression) if not isinstance(item, walk.SUBQUERIES)]
+    may_fail = any(map(may_leak, parts)) or any(map(walk.free_columns, walk.find(condition, logical.ScalarSubquery)))
+    return not may_fail or not any(map(references, earlier))
 
 
 def _push_project(plan: logical.Project, conditions: list[logical.Expression]) -> logical.Plan:

@@ -105,3 +105,9 @@ SELECT count(*) FROM (SELECT who, who + 1 AS n FROM t) x WHERE n > 3 AND nextval
 SELECT currval('calls');
 SELECT count(n) FROM (SELECT who, nextval('calls') AS n FROM t) x WHERE who IN (TABLE allowed);
 SELECT currval('calls');
+
+-- A subquery condition that can fail stays behind the conditions that protect it.
+SELECT who FROM t, generate_series(1, who) WHERE random() < 2 AND who < 9 AND s::int > (SELECT 0) ORDER BY 1;
+SELECT who FROM (SELECT who + 0 AS who, s FROM t) x WHERE who < 9 AND s::int > (SELECT 0) AND random() < 2 ORDER BY 1;
+SELECT who FROM t, generate_series(1, who)
+  WHERE random() < 2 AND who = 1 AND who = (SELECT u.who FROM t u WHERE u.who <= t.who);
