@@ -239,7 +239,7 @@ class Statements:
         if isinstance(node, PLANNABLE):
             before = statement.planned
             types = statement.parameters or statement.declared
-            planned = self._planner.plan(self._context, node, statement.sql, types)
+            planned = self._plan_node(statement, node, types)
             if before is not None:
                 require_same_columns(before.columns, planned.columns)
             statement.planned = planned
@@ -248,6 +248,11 @@ class Statements:
             statement.parameters = self._command_parameters(statement)
         statement.validity = scope
         return statement.planned
+
+    def _plan_node(self, statement: PreparedStatement, node: ast.Statement, types: Sequence[int]) -> PlannedStatement:
+        if statement.from_sql:  # Its text is the client's whole message, which does not identify it in the plan cache.
+            return self._planner.plan_node(self._context, node, types)
+        return self._planner.plan(self._context, node, statement.sql, types)
 
     def _command_parameters(self, statement: PreparedStatement) -> tuple[int, ...]:
         """Return a utility statement's parameter types, inferring unspecified ones from its embedded query."""
@@ -278,7 +283,7 @@ class Statements:
             types[number - 1] = oid
         with as_of.planning_at(self._context, node.as_of):
             validity = self._context.scope()  # read first, because the schema may change during planning
-            planned = self._planner.plan(self._context, node.query, statement.sql, types)
+            planned = self._plan_node(statement, node.query, types)
         if statement.described_columns is not None and statement.described_columns != [
             (c.type, c.name) for c in planned.columns
         ]:
