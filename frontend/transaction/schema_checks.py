@@ -118,7 +118,7 @@ class SchemaChecks:
         self.add_locks(transaction, kept)
 
     def without_ddl_lock(self, oids: Set[int]) -> list[int]:
-        """Return, in order, those of the changed objects that have no lock level: all but tables and views."""
+        """Return, in order, those of the changed objects that have no lock level, such as types and indexes."""
         return sorted(oids - {lock.oid for lock in self.locks if lock.is_ddl})
 
     def published(self, oids: Set[int]) -> list[int]:

@@ -34,7 +34,7 @@ from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
-from storage.catalog.objects import Schema, Table, View
+from storage.catalog.objects import CatalogObject, Schema, Table
 from storage.catalog.partitions import all_parents, ancestors, has_columns_of, parents_of, partitions_of
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class SessionEnvironment:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
         return any(check.table.oid == table for check in pending_checks(self._client.block.constraints.pending))
 
-    def lock_tables(self, relations: Iterable[Table | View], mode: int) -> None:
+    def lock_tables(self, relations: Iterable[CatalogObject], mode: int) -> None:
         """Lock relations until the transaction ends, or raise `LockConflict`."""
         block, services = self._client.block, self._client.services
         locks = take_locks(block, relations, mode, is_ddl=True)

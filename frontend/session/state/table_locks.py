@@ -17,7 +17,7 @@ from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import SchemaChecks, TableLock, row_range
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Table, View, is_temporary
+from storage.catalog.objects import CatalogObject, Table, View, is_temporary
 from storage.catalog.partitions import with_descendants
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def checks_of(block: TransactionBlock) -> SchemaChecks:
 
 
 def take_locks(
-    block: TransactionBlock, relations: Iterable[Table | View], mode: int, *, is_ddl: bool, waits: bool = True
+    block: TransactionBlock, relations: Iterable[CatalogObject], mode: int, *, is_ddl: bool, waits: bool = True
 ) -> list[TableLock]:
     """Lock relations until the transaction ends. Call this in an attempt of a statement, before it reads them.
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
     from journal.event import Write
     from storage.catalog.databases import Catalogs
-    from storage.catalog.objects import Table, View
+    from storage.catalog.objects import CatalogObject
     from storage.mvcc.index_jobs import Job
 
 Batch = list[tuple[Any, ...]]
@@ -112,7 +112,7 @@ class DdlEnvironment(Protocol):
     def locks_changes(self) -> bool:
         """Return False if the caller will hide the statement's changes from writers (`index_jobs.defer`)."""
 
-    def lock_tables(self, relations: Iterable[Table | View], mode: int) -> None:
+    def lock_tables(self, relations: Iterable[CatalogObject], mode: int) -> None:
         """Lock relations in a mode of `frontend.transaction.lock_modes` until the transaction ends.
 
         Raises:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
+from frontend.sql.ddl.sequence_allocator import changes_values
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from frontend.sql.parser.commands.statistics import CreateStatistics
@@ -29,6 +30,7 @@ from frontend.transaction.lock_modes import (
 )
 from frontend.transaction.locks import LockConflict, MustRetry
 from storage.catalog.objects import CatalogObject, Index, Table, View
+from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.partitions import subtree, with_descendants
 
 if TYPE_CHECKING:
@@ -183,7 +185,7 @@ def _reached(catalog: Catalog, statement: ast.Statement, relation: Table | View)
 def lock_changed(
     environment: DdlEnvironment, statement: ast.Statement, before: Catalog, changed: Iterable[int], named: set[int]
 ) -> None:
-    """Lock the tables and views among the objects that a statement has changed, such as those that CASCADE reached.
+    """Lock the relations among the objects that a statement has changed, such as those that CASCADE reached.
 
     Args:
         before: The catalog before the statement.
@@ -192,6 +194,11 @@ def lock_changed(
     level, objects = level_of(statement), environment.draft.catalog.objects
     relations = [each for each in map(before.objects.get, sorted(changed)) if isinstance(each, Table | View)]
     environment.lock_tables([each for each in relations if each.oid not in named], level)
+    for old in map(before.objects.get, sorted(changed)):
+        if isinstance(old, SequenceRecord):  # nextval takes a writer's lock, which GRANT and the like must not block.
+            new = objects.get(old.oid)
+            keeps_values = isinstance(new, SequenceRecord) and not changes_values(old, new)
+            environment.lock_tables([old], SHARE_UPDATE_EXCLUSIVE if keeps_values else ACCESS_EXCLUSIVE)
     if level not in BLOCKS_WRITERS:
         is_on_index = isinstance(statement, ast.Reindex)  # It may change only the record of an index.
         concerning = [each for each in relations if is_on_index or concerns_writers(each, objects.get(each.oid))]

@@ -304,3 +304,23 @@ def test_a_new_foreign_key_does_not_deadlock_with_row_locks(sessions: Sessions) 
     with while_waiting(one, partial(two.execute, "ALTER TABLE loose ADD FOREIGN KEY (a) REFERENCES p")) as result:
         one.execute("TABLE loose FOR UPDATE")
     result.result()
+
+
+@pytest.mark.parametrize("use", ["SELECT nextval('s')", "SELECT setval('s', 5)"])
+@pytest.mark.parametrize(
+    "ddl",
+    [
+        "GRANT USAGE ON ALL SEQUENCES IN SCHEMA live TO PUBLIC",
+        "REVOKE ALL ON SEQUENCE s FROM PUBLIC",
+        "COMMENT ON SEQUENCE s IS 'a'",
+        "CREATE TABLE numbered (a int DEFAULT nextval('s'))",
+    ],
+)
+@pytest.mark.parametrize("order", [1, -1])
+def test_ddl_that_keeps_the_values_of_a_sequence_does_not_block_its_use(
+    sessions: Sessions, use: str, ddl: str, order: int
+) -> None:
+    for session, sql in zip(sessions, [use, ddl][::order], strict=True):
+        session.execute(f"BEGIN; SET LOCAL lock_timeout = '5s'; {sql}")
+    for session in reversed(sessions):
+        session.execute("COMMIT")
