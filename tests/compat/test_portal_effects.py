@@ -10,6 +10,7 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import asyncpg
+import pytest
 
 from tests.compat.random_security.sessions import Pair, Session
 from tests.oracle import Oracle
@@ -47,18 +48,38 @@ def test_a_suspended_portal(boreal: Server, oracle: Oracle) -> None:
             assert session.values("SELECT n FROM jobs ORDER BY id") == ["3", "1", "0", "0", "0"]
 
 
+@pytest.mark.parametrize("own", ["SELECT", "COMMENT ON TABLE t IS 'a'"])
 def test_a_stable_function_does_not_search_an_index_that_is_newer_than_its_cursor(
-    boreal: Server, oracle: Oracle
+    boreal: Server, oracle: Oracle, own: str
 ) -> None:
     with Pair(boreal.dsn, oracle.dsn) as pair:
         reader, other = pair.connect(), pair.connect()
         other.require("""CREATE TABLE t AS SELECT generate_series(1, 2000) a; ANALYZE t;
             CREATE FUNCTION f() RETURNS bigint STABLE LANGUAGE plpgsql
-            AS 'BEGIN RETURN count(*) FROM t WHERE a = 1; END'""")
-        reader.require("BEGIN; DECLARE c CURSOR FOR SELECT f()")
-        other.require("CREATE INDEX ON t (a)")
-        seen, right = reader.run("FETCH c")
-        assert seen == right or seen.sqlstate == "40001"
+            AS 'BEGIN RETURN count(*) FROM t WHERE a = 1; END';
+            CREATE FUNCTION g(OUT n int) STABLE LANGUAGE plpgsql
+            AS 'DECLARE k CURSOR FOR SELECT a FROM t WHERE a = 1; BEGIN OPEN k; FETCH k INTO n; END'""")
+        for ddl in ("CREATE INDEX ON t (a)", "REINDEX TABLE t", "ALTER TABLE t ADD PRIMARY KEY (a)", "TRUNCATE t"):
+            reader.require("BEGIN; DECLARE c CURSOR FOR SELECT f() + g()")
+            other.require(ddl)
+            reader.require(own)
+            seen, right = reader.run("FETCH c")
+            assert seen.sqlstate == "40001" if ddl == "TRUNCATE t" else seen == right, ddl
+            reader.require("ROLLBACK")
+
+
+@pytest.mark.parametrize("cause", ["INSERT INTO jobs VALUES (6)", "DECLARE k CURSOR WITH HOLD FOR SELECT opens()"])
+def test_a_cursor_that_is_declared_during_commit_has_its_effects(boreal: Server, oracle: Oracle, cause: str) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        both = pair.connect()
+        both.require(f"""{SETUP};
+            CREATE FUNCTION opens() RETURNS void LANGUAGE sql AS 'DECLARE c CURSOR WITH HOLD FOR SELECT take(1)';
+            CREATE FUNCTION fires() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM opens(); RETURN NULL; END';
+            CREATE CONSTRAINT TRIGGER late AFTER INSERT ON jobs INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION fires()""")
+        both.require(f"BEGIN; {cause}; COMMIT")
+        for session in both:
+            assert session.values("SELECT sum(n) FROM jobs") == ["1"]
 
 
 def test_a_definer_leaves_no_query_for_its_caller_to_run_at_commit(boreal: Server, oracle: Oracle) -> None:

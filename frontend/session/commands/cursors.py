@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.session.commands import routines
 from frontend.session.state import as_of
+from frontend.session.state.block_state import OPEN
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal, Rows
 from frontend.sql.executor.spilling import SpilledRows, count_of
@@ -71,7 +72,7 @@ def _opened(
     portal.scroll = node.scroll is not False and not planned.bound.writes
     portal.level = len(client.block.savepoints)
     # At COMMIT, the query of a SECURITY DEFINER function would run with the privileges of that function's caller.
-    completes = node.hold and (client.context.is_acting or not (planned.is_stepwise and client.block.state.in_block))
+    completes = node.hold and (client.context.is_acting or not (planned.is_stepwise and client.block.state is OPEN))
     yield from client.portals.start(portal, view, completes=completes)
     if portal.scroll or node.hold:
         portal.kept = SpilledRows(client.limits.files)

@@ -47,7 +47,7 @@ from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.collations import field_collations
 from frontend.sql.ddl.routines.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
-from frontend.sql.executor.cursor_locks import require_readable
+from frontend.sql.executor.cursor_locks import indexes_committed_since
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
@@ -385,13 +385,6 @@ class SessionRoutines:
             self._is_fetching = True
         return result
 
-    def _require_readable(self, view: Reader, planned: PlannedStatement) -> None:
-        """Raise 40001 if a plan needs a newer schema than the rows of `view` have."""
-        if self._cursor_catalogs and (catalog := self._cursor_catalogs.get(view)) is not None:
-            require_readable(
-                self._block.current(), dict(planned.relations), planned_for=self.context.catalog, rows_of=catalog
-            )
-
     def _open_loop(self, planned: PlannedStatement, state: ExecutionState) -> Callable[[bool], Iterator[Any]]:
         """Start the query of a FOR loop as a cursor, and return its `Result.fetch`."""
         self.abandon_attempt()
@@ -584,10 +577,9 @@ class SessionRoutines:
         transaction = state.transaction
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
-            if self._block.draft is not None:
+            if self._block.draft is not None or self._cursor_catalogs:
                 arguments = Arguments(values, (), query.binder_variables(values))
                 planned = self.plan_for_view(planned, query.node, arguments)
-            self._require_readable(self._view, planned)
         self._effects_count += writes
         if (rows_max := query.rows_max) == ON_DEMAND:
             has_effects = planned.is_stepwise and (writes or planned.bound.volatile)
@@ -608,20 +600,28 @@ class SessionRoutines:
             raise _not_volatile(planned)
         if self._block.statement.is_nested:
             self._view = self._view or self._block.current().view()
-        if self._view is not None:
-            self._require_readable(self._view, planned)
         return self._view
 
     def plan_for_view(self, planned: PlannedStatement, node: ast.Statement, arguments: Arguments) -> PlannedStatement:
-        """Return `planned`, or a plan without the indexes whose entries a STABLE routine cannot see yet."""
-        draft = self._block.draft
-        if draft is None or self._view is None:
+        """Return `planned`, or a plan without the indexes whose entries a STABLE routine cannot see yet.
+
+        Raises:
+            SqlError: 40001 if another transaction has created or rewritten a table since the cursor was opened.
+        """
+        block, view = self._block, self._view
+        if view is None:
+            return planned
+        draft, catalog = block.draft, block.catalog
+        opened = self._cursor_catalogs.get(view, catalog) if self._cursor_catalogs else catalog
+        if draft is None and opened is catalog:
             return planned
         scans = walk.find(planned.bound.plan, (logical.Scan, logical.PartitionedScan))
         tables = {table.oid for scan in scans for table in getattr(scan, "leaves", [scan.table])}
-        if not (newer := draft.indexes_after(self._view, tables)):
+        newer = indexes_committed_since(opened, block.snapshot_catalog, catalog, tables)
+        newer += draft.indexes_after(view, tables) if draft is not None else ()
+        if not newer:
             return planned
-        with draft.hiding(newer):
+        with block.hiding(newer):
             return self._client.services.planner.plan_inner(self.context, node, arguments)
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:

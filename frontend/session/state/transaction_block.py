@@ -17,7 +17,11 @@ Hot path: `current` and `end`.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.session.state.block_state import ENDED, FAILED, IDLE, IMPLICIT, TRANSITIONS, Event
@@ -35,9 +39,10 @@ from frontend.transaction.lock_requests import checks_for_locks
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import Meter
 from frontend.transaction.remote_locks import Requester
-from frontend.transaction.temporary import TemporaryObjects
+from frontend.transaction.temporary import TemporaryObjects, own_versions
 from frontend.transaction.transaction import Transaction
 from journal.event import Verdict
+from storage.catalog.objects import Index
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -133,6 +138,20 @@ class TransactionBlock:
         if self.draft is not None:
             return self.draft.catalog
         return self.snapshot_catalog if self.transaction is not None else self.newest_catalog
+
+    @contextmanager
+    def hiding(self, indexes: Iterable[Index]) -> Iterator[None]:
+        """Keep the plans that are made in the `with` block from using these indexes."""
+        shown = self.catalog.replace({each.oid: replace(each, valid=False) for each in indexes}, next(own_versions))
+        if self.draft is not None:
+            with self.draft.showing(shown):
+                yield
+            return
+        current, self.snapshot_catalog = self.snapshot_catalog, shown
+        try:
+            yield
+        finally:
+            self.snapshot_catalog = current
 
     @property
     def authority(self) -> Catalog:

@@ -48,7 +48,7 @@ from __future__ import annotations
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from random import Random
 from typing import NamedTuple
 
@@ -478,11 +478,6 @@ class CatalogDraft:
                 message = f'a non-volatile function cannot read "{name}" in the statement that built "{index.name}"'
                 raise SqlError("55006", message, hint="Call the function in a separate statement.")
         return found
-
-    def hiding(self, indexes: Iterable[Index]) -> AbstractContextManager[None]:
-        """Keep the plans that are made in the block from using these indexes."""
-        hidden = {index.oid: msgspec.structs.replace(index, valid=False) for index in indexes}
-        return self.showing(self.catalog.replace({**hidden}, next(own_versions)))
 
     @contextmanager
     def showing(self, earlier: Catalog) -> Iterator[None]:

@@ -75,8 +75,10 @@ class CursorLocks:
         return is_locked
 
     def _require_readable(self, state: ExecutionState) -> None:
-        opened = state.context.routines.cursor_catalog(state)
-        require_readable(state.transaction, dict(self.relations), planned_for=opened, rows_of=state.context.catalog)
+        opened, now = state.context.routines.cursor_catalog(state), state.context.catalog
+        for oid, _ in self.relations if opened is not now else ():
+            if oid not in state.transaction.catalog_changes and not _key_spaces(opened, oid) <= _key_spaces(now, oid):
+                raise concurrent_update("A table has been rewritten or has lost an index since the cursor was opened.")
 
     def _newest(self, state: ExecutionState, keys: Keys, recheck: Recheck) -> Generator[Any, None, Batch]:
         """Return the input rows for `keys` at the transaction's current snapshot."""
@@ -99,11 +101,25 @@ def stored_row(reader: Reader, prefix: bytes, key: bytes | None) -> list[tuple[b
     return [(key, row)] if key is not None and key.startswith(prefix) and (row := reader.get(key)) else []
 
 
-def require_readable(transaction: Transaction, oids: Iterable[int], *, planned_for: Catalog, rows_of: Catalog) -> None:
-    """Raise 40001 if concurrent DDL keeps a plan from reading these relations at the snapshot of another catalog."""
-    for oid in oids if planned_for is not rows_of else ():
-        if oid not in transaction.catalog_changes and not _key_spaces(planned_for, oid) <= _key_spaces(rows_of, oid):
-            raise concurrent_update("A table has been created, rewritten or indexed since the cursor was opened.")
+def indexes_committed_since(
+    opened: Catalog, committed: Catalog, current: Catalog, tables: Iterable[int]
+) -> list[Index]:
+    """Return the indexes that other transactions have built on the tables with these OIDs since a cursor was opened.
+
+    Args:
+        current: `committed` with this transaction's DDL.
+
+    Raises:
+        SqlError: 40001 if they have created or rewritten one of the tables.
+    """
+    found = []
+    for oid in tables:
+        if newer := (_key_spaces(current, oid) & _key_spaces(committed, oid)) - _key_spaces(opened, oid):
+            table = current.table(oid)
+            if (table.storage, 0) in newer:
+                raise concurrent_update("A table has been created or rewritten since the cursor was opened.")
+            found += [each for each in current.indexes_of(table) if (table.storage, each.index_id) in newer]
+    return found
 
 
 def _key_spaces(catalog: Catalog, oid: int) -> set[tuple[int, int]]:
