@@ -97,6 +97,7 @@ class PlannedStatement:
         refusal: The permission error for the role it was planned for, or None. The compiled code raises it too.
         tag: The command tag without the row count: "SELECT", "INSERT 0", "UPDATE" or "DELETE".
         uses_sequences: Whether it may call nextval or setval. These can wait, so the execution must be suspendable.
+        calls_setval: Whether it may call setval, which can make the whole statement start over.
         changes_shared: Whether it changes or locks rows of a non-temporary table, which a read-only transaction must
             not.
         nextval_sequences: OIDs of the sequences from which it takes exactly one value each, if known. It does not wait
@@ -138,6 +139,7 @@ class PlannedStatement:
         )
         sequence_calls = [item for item in walk(bound.plan) if _is_sequence_call(item)] if bound.volatile else []
         self.uses_sequences = bool(sequence_calls)
+        self.calls_setval = any(_is_sequence_call(item, ("setval(",)) for item in sequence_calls)
         self.nextval_sequences = _single_row_sequences(bound.plan, len(sequence_calls)) if sequence_calls else ()
         self.has_side_effects = self.writes or self.uses_sequences
         self.returns_rows = bool(bound.columns) or bound.command == "SELECT"
@@ -228,11 +230,12 @@ class PlannedStatement:
         """Check for a query that locks rows or calls routines or volatile functions, whose cursors use `for_cursor`.
 
         As in PostgreSQL, a statement that modifies data itself always runs to completion. So does one that reads a
-        system catalog or a transition table, because a cursor's view does not preserve their rows.
+        system catalog or a transition table, because a cursor's view does not preserve their rows, and one that
+        `calls_setval`.
         """
         bound = self.bound
         is_query = bool(self.compiled.source) and not contains(bound.plan, (Insert, Update, Delete, Merge, VirtualScan))
-        return is_query and (self.writes or bound.volatile)
+        return is_query and (self.writes or bound.volatile) and not self.calls_setval
 
     def for_cursor(self, state: ExecutionState) -> Callable[[ExecutionState], Iterator[Any]]:
         """Return the result of `compile_cursor` for the plan variant that suits an execution."""
@@ -251,8 +254,8 @@ class PlannedStatement:
         return found
 
 
-def _is_sequence_call(item: object) -> bool:
-    return isinstance(item, Call) and item.signature.startswith(_SEQUENCE_FUNCTIONS)
+def _is_sequence_call(item: object, names: tuple[str, ...] = _SEQUENCE_FUNCTIONS) -> bool:
+    return isinstance(item, Call) and item.signature.startswith(names)
 
 
 def _single_row_sequences(plan: Plan, calls_count: int) -> tuple[int, ...]:

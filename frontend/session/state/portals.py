@@ -291,7 +291,7 @@ class Portals:
         state = portal.state = self._runner.start(planned, portal.parameters)
         planned.check_privileges()
         portal.held_elsewhere = partial(self._held_by_others, portal)
-        is_eager = planned.writes and (completes or not planned.is_stepwise)
+        is_eager = (planned.writes or planned.calls_setval) and (completes or not planned.is_stepwise)
         state.cursor_view = view or (None if is_eager else state.transaction.view())
         portal.iterator = iter(planned.steps(state)) if is_eager or completes else cursor_batches(planned, state)
         if is_eager:

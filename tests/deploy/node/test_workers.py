@@ -256,12 +256,19 @@ def test_sequence_values_are_unique_and_follow_setval(each: list[Connection]) ->
 
 @pytest.mark.parametrize("begin", ["BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ"])
 @pytest.mark.parametrize("count", [9, 40, 500])
-def test_setval_reserves_a_range_that_no_process_issues(each: list[Connection], begin: str, count: int) -> None:
+@pytest.mark.parametrize(
+    "form", ["{}", "DECLARE c CURSOR FOR {}; FETCH c", "DO $$DECLARE n int; BEGIN FOR n IN {} LOOP END LOOP; END$$"]
+)
+def test_setval_reserves_a_range_that_no_process_issues(
+    each: list[Connection], begin: str, count: int, form: str
+) -> None:
     for setter, other in itertools.permutations(each[:2]):
         setter.execute("DROP SEQUENCE IF EXISTS ranged; CREATE SEQUENCE ranged")
         drawn = [value(one, "SELECT nextval('ranged')") for one in (setter, other)]
         setter.execute(begin.encode())
-        last = value(setter, "SELECT setval('ranged', nextval('ranged') + %s)", count)
+        query = f"SELECT setval('ranged', nextval('ranged') + {count})"
+        setter.execute(form.format(query).encode())
+        last = value(setter, "SELECT currval('ranged')")
         setter.execute("COMMIT")
         assert isinstance(last, int)
         drawn += range(last - count, last + 1)
