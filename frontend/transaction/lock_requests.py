@@ -14,7 +14,8 @@ from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
 from frontend.transaction.locks import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
 from frontend.transaction.schema_checks import SchemaChecks
 from frontend.transaction.write_buffer import Write
-from journal.event import LockStrength
+from journal.event import FIRST_TABLE, RELATION_BYTES, LockStrength
+from storage.encoding.keys import PREFIX_LENGTH
 from storage.store import NEWEST
 
 if TYPE_CHECKING:
@@ -135,7 +136,7 @@ def ddl_locks(transaction: Transaction) -> list[tuple[int, int]]:
 
 
 def release_unneeded(transaction: Transaction, keys: Iterable[LockKey]) -> None:
-    """Release locks that a finished statement waited for, if the row no longer exists and was not written again.
+    """Release locks that a statement waited for but has not used, on index entries and on rows that no longer exist.
 
     Other transactions then do not have to wait for this one on those keys.
     """
@@ -143,8 +144,20 @@ def release_unneeded(transaction: Transaction, keys: Iterable[LockKey]) -> None:
     for key in keys:
         if not isinstance(key, bytes) or key in transaction.buffer.writes or key in transaction.buffer.locks:
             continue
-        if transaction.store.get(key, transaction.snapshot) is None:
+        is_entry = key >= FIRST_TABLE and any(key[RELATION_BYTES:PREFIX_LENGTH])
+        if is_entry or transaction.store.get(key, transaction.snapshot) is None:
             transaction.lock_manager.drop(key, transaction)
+
+
+def release_entries_of(transaction: Transaction, row_key: LockKey, keys: Iterable[LockKey]) -> None:
+    """Release the unneeded locks among `keys` on a row's unique index entries, before a wait for that row.
+
+    An insert can be granted an entry that another row has taken meanwhile. The holder of that row may need the entry.
+    """
+    if isinstance(row_key, bytes):
+        table, suffix = row_key[:RELATION_BYTES], row_key[PREFIX_LENGTH:]
+        entries = [key for key in keys if isinstance(key, bytes) and key.startswith(table)]
+        release_unneeded(transaction, [key for key in entries if transaction.store.get(key, NEWEST) == suffix])
 
 
 def lock_for_commit(transaction: Transaction) -> None:

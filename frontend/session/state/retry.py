@@ -19,6 +19,7 @@ from frontend.transaction.lock_requests import (
     confirm_locks,
     has_locked_outdated_row,
     reject_outdated_violation,
+    release_entries_of,
     release_unneeded,
 )
 from frontend.transaction.locks import (
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
     from frontend.transaction.locks import LockTable
     from frontend.transaction.transaction import Transaction
     from frontend.wire.session_contract import Connection
+
+_RECENT_WAITS = 8
+"""How many of a statement's last waits may have been for the index entries of one row."""
 
 LOCKS_PER_YIELD = 500
 
@@ -197,6 +201,7 @@ class StatementRetry:
         """Wait for the lock that `conflict` names, and then for the further ones that it lists, in order."""
         assert transaction.lock_manager is not None
         while True:
+            release_entries_of(transaction, conflict.key, self._waited_for[-_RECENT_WAITS:])
             yield from self.wait_in_statement(conflict)
             for place, (key, strength) in enumerate(conflict.then):
                 if not place % LOCKS_PER_YIELD:
