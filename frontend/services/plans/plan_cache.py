@@ -139,7 +139,9 @@ class PlannedStatement:
         )
         sequence_calls = [item for item in walk(bound.plan) if _is_sequence_call(item)] if bound.volatile else []
         self.uses_sequences = bool(sequence_calls)
-        self.calls_setval = any(_is_sequence_call(item, ("setval(",)) for item in sequence_calls)
+        self.calls_setval = self.uses_sequences and any(
+            _is_sequence_call(item, ("setval(",)) for item in sequence_calls
+        )
         self.nextval_sequences = _single_row_sequences(bound.plan, len(sequence_calls)) if sequence_calls else ()
         self.has_side_effects = self.writes or self.uses_sequences
         self.returns_rows = bool(bound.columns) or bound.command == "SELECT"
