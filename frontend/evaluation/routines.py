@@ -97,5 +97,8 @@ class Routines(Protocol):
     def cursor_catalog(self, state: Any) -> Catalog:
         """Return the catalog with which `open_cursor` has started this execution."""
 
+    def may_have_moved(self, key: bytes, snapshot: int) -> bool:
+        """Check whether a cursor could miss a row that has left `key` since its snapshot, because it has a new key."""
+
     def cursor_step(self, attempt: Callable[[], Any]) -> Any:
         """Return `attempt()`, which waits for locks and is retried by itself, unless a function is fetching the row."""

@@ -38,7 +38,7 @@ from journal.adjudication.adjudicator import LOCK_OF_STRENGTH
 from journal.event import LockStrength
 from storage.catalog.databases import NO_DATABASE, CurrentCatalog
 from storage.catalog.objects import FIRST_TEMPORARY_OID, is_temporary
-from storage.encoding.keys import TEMPORARY_KEYS
+from storage.encoding.keys import PREFIX_LENGTH, TEMPORARY_KEYS
 from storage.local.write_spill import Overflow, SpilledWrites
 from storage.store import NEWEST, Scan, Store
 
@@ -370,6 +370,10 @@ class Transaction(Reader):
             raise concurrent_update()
         self.buffer.lock(key, LOCK_OF_STRENGTH[strength])
         return True
+
+    def note_move(self, key: bytes) -> None:
+        """Make the event show that an UPDATE has given a row of this table another key, which looks like a deletion."""
+        self.buffer.lock(key[:PREFIX_LENGTH], KEY_SHARE)
 
     def rely_on(self, key: bytes, strength: int) -> None:
         """Record that ON CONFLICT skips an insert because `key` exists (KEY_SHARE), or because of its value (SHARE).

@@ -66,8 +66,8 @@ LOCK_OF_STRENGTH = {
     EXCLUSIVE: int(LockStrength.EXCLUSIVE),
 }
 _RECALL_US_MIN = 1_000_000
-_LOCK_KINDS = frozenset(map(int, LockStrength))
 _WRITE_KINDS = frozenset(range(WriteKind.PIECE))
+_LOCK_KINDS = _WRITE_KINDS | frozenset(map(int, LockStrength))
 _PART_KINDS = frozenset(range(len(STRENGTH)))
 _KINDS_OUTSIDE_RANGES = frozenset(
     map(int, (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, LockStrength.SHARE, WriteKind.PIECE))

@@ -41,6 +41,7 @@ TOUCH_OF_KIND: dict[int, Touch | None] = {
     WriteKind.PIECE: None,
     WriteKind.DERIVE: None,
     LockStrength.KEY_SHARE: Touch.SHARE,
+    LockStrength.SHARE: Touch.FOR_SHARE,
     LockStrength.EXCLUSIVE: Touch.EXCLUSIVE,
     LockStrength.NO_KEY_UPDATE: Touch.UPDATE,
 }

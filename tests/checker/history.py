@@ -179,7 +179,8 @@ class Touch(enum.Enum):
 
     EXCLUSIVE = "exclusive"
     UPDATE = "update"
-    SHARE = "share"
+    FOR_SHARE = "for share"
+    SHARE = "share"  # FOR KEY SHARE
 
 
 class JournalEvent(

@@ -57,8 +57,9 @@ from tests.checker.report import AnomalyKind, Findings, Report, merge, show_elem
 from tests.checker.statements import split_read_committed
 
 CONFLICTS: dict[Touch, tuple[Touch, ...]] = {
-    Touch.EXCLUSIVE: (Touch.EXCLUSIVE, Touch.UPDATE, Touch.SHARE),
-    Touch.UPDATE: (Touch.EXCLUSIVE, Touch.UPDATE),
+    Touch.EXCLUSIVE: (Touch.EXCLUSIVE, Touch.UPDATE, Touch.FOR_SHARE, Touch.SHARE),
+    Touch.UPDATE: (Touch.EXCLUSIVE, Touch.UPDATE, Touch.FOR_SHARE),
+    Touch.FOR_SHARE: (Touch.EXCLUSIVE, Touch.UPDATE),
     Touch.SHARE: (Touch.EXCLUSIVE,),
 }
 """Maps a later event's access strength to the earlier strengths that conflict with it (architecture §3)."""

@@ -281,8 +281,8 @@ def test_the_report_counts_what_was_proven() -> None:
     }
 
 
-X, U, S = Touch.EXCLUSIVE, Touch.UPDATE, Touch.SHARE
-EXCLUDED = {(X, X), (X, U), (X, S), (U, X), (U, U), (S, X)}
+X, U, F, S = Touch.EXCLUSIVE, Touch.UPDATE, Touch.FOR_SHARE, Touch.SHARE
+EXCLUDED = {(X, X), (X, U), (X, S), (U, X), (U, U), (S, X), (F, X), (F, U), (X, F), (U, F)}
 """The conflicting pairs from architecture §3, as (later access, already committed access)."""
 
 
@@ -404,6 +404,7 @@ def test_strengths_of_writes_and_locks() -> None:
     assert dict(decoded.touches) == {
         **{bytes([kind]): touch for kind, touch in expected.items() if touch is not None},
         b"lock" + bytes([LockStrength.KEY_SHARE]): S,
+        b"lock" + bytes([LockStrength.SHARE]): F,
         b"lock" + bytes([LockStrength.EXCLUSIVE]): X,
         b"lock" + bytes([LockStrength.NO_KEY_UPDATE]): U,
     }

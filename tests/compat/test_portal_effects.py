@@ -10,6 +10,7 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import asyncpg
+import psycopg
 import pytest
 
 from tests.compat.random_security.sessions import Pair, Session
@@ -102,3 +103,23 @@ def test_concurrent_locking_loops_lose_no_update(boreal: Server, oracle: Oracle)
         for errors in pool.map(lambda session: {session.run(sql).error for sql in statements}, sessions):
             assert errors == {None}
         assert sessions[0].values("SELECT n FROM jobs") == ["30"] * 5
+
+
+@pytest.mark.parametrize("change", ["DELETE FROM moving", "UPDATE moving SET id = 4", "UPDATE moving SET id = 20"])
+def test_a_locking_cursor_does_not_take_a_moved_row_for_a_deleted_one(boreal: Server, change: str) -> None:
+    with boreal.connect() as reader, boreal.connect() as writer:
+        writer.execute(
+            """CREATE TABLE moving (id int PRIMARY KEY) PARTITION BY RANGE (id);
+            CREATE TABLE moving_low PARTITION OF moving FOR VALUES FROM (0) TO (10);
+            CREATE TABLE moving_high PARTITION OF moving DEFAULT; INSERT INTO moving VALUES (1), (2), (3)"""
+        )
+        try:
+            reader.execute("BEGIN; DECLARE c CURSOR FOR SELECT id FROM moving ORDER BY id FOR UPDATE; FETCH c")
+            writer.execute(f"{change} WHERE id = 2; INSERT INTO moving VALUES (5)")
+            if change.startswith("DELETE"):
+                assert reader.execute("FETCH ALL c").fetchall() == [(3,)]
+            else:
+                with pytest.raises(psycopg.errors.SerializationFailure):
+                    reader.execute("FETCH ALL c")
+        finally:
+            reader.execute("ROLLBACK; DROP TABLE moving")

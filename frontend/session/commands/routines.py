@@ -58,10 +58,13 @@ from frontend.sql.routines.stack import add_stack
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
+from journal.event import LockStrength
 from storage import optimizations
 from storage.catalog.objects import Parameter, Routine, Table
+from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.records import Record, record_class_for
 from storage.optimizations import ENABLED
+from storage.store import NEWEST
 from storage.waiting import ReadFailed, require_stack
 
 if TYPE_CHECKING:
@@ -376,6 +379,14 @@ class SessionRoutines:
     def cursor_catalog(self, state: Any) -> Catalog:
         assert self._cursor_catalogs is not None
         return self._cursor_catalogs[state.cursor_view]
+
+    def may_have_moved(self, key: bytes, snapshot: int) -> bool:
+        block = self._block
+        began = block.suspended[0][1] if block.suspended else block.current().snapshot
+        if block.statement.is_nested and block.current().store.changed((key,), began, NEWEST):
+            return False  # The lock on this key makes the calling statement start over.
+        moves = {key[:PREFIX_LENGTH]: int(LockStrength.EXCLUSIVE)}  # `Transaction.note_move`
+        return self._client.services.backend.journal.predict_conflict(0, snapshot, {}, moves, (), {}) is not None
 
     def cursor_step(self, attempt: Callable[[], Value]) -> Value:
         self._is_fetching = False

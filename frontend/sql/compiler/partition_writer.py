@@ -209,6 +209,7 @@ class PartitionWriter(RowWriter):
             source, destination = self.leaf_at(key), self.leaf_for(new, context)
             if source is not destination:
                 source.writer.delete(transaction, key, source.own(old), context)
+                transaction.note_move(key)
                 return self._insert(transaction, new, context)
             in_place = source.writer.updater(source.changed(changed))
             found: bytes = source.write(new, lambda own: in_place(transaction, key, source.own(old), own, context))

@@ -936,6 +936,7 @@ class _WriterSource:
             with function.block("if new_key != key:"):
                 function.line(f"transaction.put(key, b'', {DELETE})")
                 function.line(f"transaction.put(new_key, {encode}(new), {INSERT})")
+                function.line("transaction.note_move(key)")
             function.line(f"else: transaction.put(key, {encode}(new), {kind})")
         else:
             function.line(f"transaction.put(key, {encode}(new), {kind})")

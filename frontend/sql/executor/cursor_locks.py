@@ -59,6 +59,9 @@ class CursorLocks:
                 if not state.context.routines.cursor_step(partial(self._lock, state, keys)):
                     yield []
                 elif _has_changed(view, transaction, present):
+                    gone = [key for key in present if transaction.peek(key) is None and not skips]
+                    if any(state.context.routines.may_have_moved(key, view.snapshot) for key in gone):
+                        raise concurrent_update("The row may have another primary key or partition now.")
                     rechecked.add(keys)
                     yield (yield from self._newest(state, keys, recheck))
                 else:
