@@ -124,6 +124,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
         term: Its current term.
         starts: The latest starts of its data directory, oldest first (`journal.raft.identity`).
         seen: (directory identity, latest start) that it remembers of the receiver, or (0, 0).
+        commit_ts: The commit timestamp (µs) of the event at `end`, or 0.
     """
 
     end: ChainEnd
@@ -133,6 +134,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
     term: int
     starts: list[int]
     seen: tuple[int, int]
+    commit_ts: int = 0
 
 
 SideMessage = (

@@ -11,7 +11,7 @@ seed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from journal.configuration import Configuration
 from journal.errors import NodeFatal
@@ -36,9 +36,16 @@ class LogCompactor:
 
     Args:
         on_log_changed: Called when entries may have been dropped, which changes the log's membership entries.
+        prepare_removal: Awaited before the events up to a commit timestamp (µs) are removed.
     """
 
-    def __init__(self, core: Core, applier: Applier, on_log_changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        core: Core,
+        applier: Applier,
+        on_log_changed: Callable[[], None],
+        prepare_removal: Callable[[int], Awaitable[None]],
+    ) -> None:
         self._lifetime = core.lifetime
         self._loop = core.lifetime.loop
         self._settings = core.settings
@@ -50,6 +57,7 @@ class LogCompactor:
         self._membership = core.membership
         self._applier = applier
         self._on_log_changed = on_log_changed
+        self._prepare_removal = prepare_removal
         self._synced_at = self._loop.time()
         self._in_thread = core.log.file.fileno() >= 0
         self._busy = False
@@ -149,6 +157,7 @@ class LogCompactor:
             NodeFatal: A disk operation failed.
         """
         self._require_removable(beginning)
+        await self._prepare_removal(beginning.commit_ts)
         async with self._lock:
             self._events.write_behind()
             await self._make_durable_in_thread(None)
@@ -157,6 +166,7 @@ class LogCompactor:
     async def cut_events(self, cut: EventCut) -> None:
         """Like `remove_events`, for a point within a segment. Also raises OSError if that cannot be copied."""
         self._require_removable(cut.point)
+        await self._prepare_removal(cut.point.commit_ts)
         async with self._lock:
             copy = self._events.begin_cut(cut)
             await self._make_durable_in_thread(None)

@@ -8,7 +8,8 @@ any Raft message, and again every `COMPARE_SECONDS`. Three rules follow (PROOFS.
 2. A member has *gone back* if a peer remembers a start of it that its directory does not know. It does not vote until
    it has caught up, unless all other voters are connected and the candidate has everything that they have.
 3. Members *differ* if neither history continues the other. They exchange no messages, and one that can no longer be
-   part of a majority stops. Its files stay as they are.
+   part of a majority stops. Its files stay as they are. Where the hashes are no longer retained, commit timestamps
+   are compared (`journal.log.pauses`).
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ from __future__ import annotations
 import logging
 import zlib
 
-from journal.errors import HistoryDiffers, NodeFatal
+from journal.errors import CorruptData, HistoryDiffers, NodeFatal
 from journal.event import Verdict
+from journal.log.pauses import Pauses
 from journal.raft.identity import Identities
 from journal.raft.messages import EntryId, History
 from journal.runtime.applier import Applier
@@ -40,6 +42,7 @@ class Histories:
         self._wall_us = core.environment.clock.wall_us
         self._log = core.log
         self._events = core.events
+        self._pauses = Pauses(core.environment.disk, f"{core.settings.directory}/events", core.events)
         self._transport = core.transport
         self._consensus = core.consensus
         self._applier = applier
@@ -67,7 +70,8 @@ class Histories:
             self._lifetime.later(COMPARE_SECONDS, self._send)
             self._lifetime.soon(self._ask_if_caught_up)
         checksum, seen = self._checksum(log.last_index), identities.last_start_of(peer)
-        return History(self._events.end, self.applied, self._consensus.last(), checksum, term, identities.starts, seen)
+        events, last = self._events, self._consensus.last()
+        return History(events.end, self.applied, last, checksum, term, identities.starts, seen, events.commit_ts)
 
     def _checksum(self, index: int) -> int | None:
         """Return the CRC of a retained entry, or None for the first, which may stand for a different one."""
@@ -121,8 +125,11 @@ class Histories:
         log = self._log
         if self._events.contains(theirs.end) is False:
             return f"their hashes differ at position {theirs.end.position}"
-        if theirs.end.position < self._events.first_position - 1 and self._identities.has_forgotten(theirs.seen):
-            return _TOO_OLD
+        if theirs.end.position < self._events.first_position - 1:
+            if self._identities.has_forgotten(theirs.seen) or self._pauses.excludes(theirs.commit_ts):
+                return _TOO_OLD
+            if theirs.commit_ts > self._events.retained_after:
+                return f"their commit timestamps differ at position {theirs.end.position}"
         (term, index), (own_term, own_index) = theirs.applied, self.applied
         if 0 < index <= own_index and (log.term_of(index) != term if index >= log.first_index else term > own_term):
             return f"Raft entry {index} has two terms"
@@ -131,6 +138,15 @@ class Histories:
         if is_shared and theirs.last_checksum not in (None, self._checksum(index)):
             return f"term {term} has two versions of Raft entry {index}"
         return ""
+
+    async def prepare_removal(self, through_ts: int) -> None:
+        """Remember the pauses among the events up to `through_ts` (µs) that some peer is not known to have."""
+        reached = {name: each.commit_ts for name, each in self._reported.items() if name not in self._differences}
+        shared_ts = min((reached.get(peer.name, 0) for peer in self._transport.peers), default=through_ts)
+        try:
+            await self._pauses.remember(shared_ts, through_ts)
+        except (OSError, CorruptData) as error:  # the removal may be what ends either condition
+            logger.warning("could not record the commit times of the events that are being removed: %s", error)
 
     def on_difference(self, name: str, difference: str) -> None:
         """Handle a difference that the peer `name` has found."""

@@ -280,7 +280,7 @@ class Replica:
         self.proposer = proposer = Proposer(core, applier)
         self.propose, self.submit = proposer.propose, proposer.submit
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
-        self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed)
+        self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed, self.histories.prepare_removal)
         self.feeds = Feeds(core, applier, reads, members, proposer, keeper, self._client_tls)
         synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
         self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper)

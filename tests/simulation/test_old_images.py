@@ -13,6 +13,7 @@ from functools import partial
 
 import pytest
 
+from journal.log import pauses
 from tests.journal.simulated import Loss
 from tests.simulation.cluster import SimulatedNode
 from tests.simulation.loop import SimulatedLoop
@@ -176,6 +177,67 @@ def test_no_base_snapshot_replaces_commits_that_cannot_be_compared() -> None:
         start(a)
         await stage.cluster.wait_for(lambda: bool(stage.cluster.stopped_by), 10, "the member goes on")
         assert "old disk image" in str(stage.cluster.stopped_by[0])
+
+    play(scene)
+
+
+async def remove_history(stage: Stage, *nodes: SimulatedNode, erases: bool = True) -> None:
+    await asyncio.sleep(5)
+    await commit(stage, "retained", 1)
+    for node in nodes:
+        assert (replica := node.replica) is not None
+        keeper, events = replica.keeper, replica.events
+        assert (cut := events.cut_before(events.commit_ts)) is not None
+        removal = keeper.cut_events(cut) if erases else keeper.remove_events(events.beginnings()[-1])
+        await node.call(asyncio.ensure_future, removal)
+        await node.call(asyncio.ensure_future, keeper.compact_now())
+        assert min(events.first_position, replica.log.first_index) > 10
+
+
+@pytest.mark.parametrize("erases", [False, True])
+@pytest.mark.parametrize("goes_back", [False, True])
+def test_removed_history_tells_lost_commits_from_a_long_absence(
+    goes_back: bool, erases: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scene(stage: Stage, a: SimulatedNode, b: SimulatedNode, c: SimulatedNode) -> None:
+        stop(c)
+        b.take_image()  # it has every start that the others have seen
+        await commit(stage, "bob", 2)
+        stop(a, b)
+        if goes_back:
+            b.put_back_image()
+        start(b, c)
+        await commit(stage, "other", COMPACTED)
+        await remove_history(stage, b, c, erases=erases)
+        await remove_history(stage, b, c)
+        for node in (b, c):
+            node.crash(Loss.EVERYTHING)
+        start(a, b, c)
+        await stage.cluster.wait_for(lambda: bool(stage.cluster.stopped_by), 20, "the member goes on")
+        # A simulated member cannot install a base snapshot, so it stops when it is about to fetch one.
+        assert ("old disk image" if goes_back else "for a base snapshot") in str(stage.cluster.stopped_by[0])
+        assert (a.up, b.up, c.up) == (False, True, True)
+
+    monkeypatch.setattr(pauses, "PAUSES_MAX", 8)
+    play(scene)
+
+
+def test_a_member_that_differs_stops_if_it_has_removed_the_position_of_the_others() -> None:
+    async def scene(stage: Stage, a: SimulatedNode, b: SimulatedNode, c: SimulatedNode) -> None:
+        stop(c)
+        b.take_image()
+        stop(a, b)  # both histories get the same term
+        start(a, b)
+        await commit(stage, "lost", COMPACTED)
+        await remove_history(stage, a)
+        stop(a, b)
+        b.put_back_image()
+        start(b, c)
+        await commit(stage, "other", 1)
+        start(a)
+        await stage.cluster.wait_for(lambda: bool(stage.cluster.stopped_by), 10, "the member goes on")
+        assert "commit timestamps differ" in str(stage.cluster.stopped_by[0])
+        assert (a.up, b.up, c.up) == (False, True, True)
 
     play(scene)
 
