@@ -25,6 +25,9 @@ Ranges = tuple[tuple[int, int], ...]
 _DOTTED_I = ("tr", "az")
 """The languages in which the case mapping of ASCII letters differs from that of C."""
 
+NAMED = ".named"
+"""Ends the name of such a locale of glibc if it is not the default. Only then do regular expressions pair I with ı."""
+
 # Each class as an ICU UnicodeSet pattern: (in glibc, in ICU). Classes that are not listed are the same in all locales.
 _NO_BREAK = r"[\u00a0\u2007\u202f]"
 _GLIBC_SPACE = rf"[[\t-\r[:Z:]]-{_NO_BREAK}]"
@@ -71,13 +74,13 @@ class CharacterType:
 
     def __init__(self, name: str, *, is_icu: bool) -> None:
         self.name, self._is_icu = name, is_icu
-        self._has_dotless_i = re.split("[-_.@]", name)[0] in _DOTTED_I
+        self.has_dotless_i = re.split("[-_.@]", name)[0] in _DOTTED_I
         self.lower: Callable[[str], str] = lower_ascii
         self.upper: Callable[[str], str] = upper_ascii
         if is_c_utf8(name):
             self.lower = lambda text: text.lower() if text.isascii() else "".join(map(icu().Char.tolower, text))
             self.upper = lambda text: text.upper() if text.isascii() else "".join(map(icu().Char.toupper, text))
-        elif self._has_dotless_i:
+        elif self.has_dotless_i:
             self.lower, self.upper = _case_map("toLower", name), _case_map("toUpper", name)
         elif not is_c(name):
             self.lower = lambda text: text.lower() if text.isascii() else _case_map("toLower", name)(text)
@@ -87,7 +90,7 @@ class CharacterType:
         """Convert a text to lowercase character by character, as the C library does for text search."""
         if is_c(self.name):
             return lower_ascii(text)
-        return (text.replace("I", "ı") if self._has_dotless_i else text).replace("İ", "i").replace("Σ", "σ").lower()
+        return (text.replace("I", "ı") if self.has_dotless_i else text).replace("İ", "i").replace("Σ", "σ").lower()
 
     def casefold(self, text: str) -> str:
         """Convert a text to a form in which case makes no difference."""
@@ -110,6 +113,10 @@ class CharacterType:
 
     def other_cases(self, first: int, last: int) -> str:
         """Return the lowercase and uppercase forms of those characters in a range of code points that have case."""
+        if self.name.endswith(NAMED):
+            others = character_type("C.utf8").other_cases(first, last)
+            pairs = [pair for pair in ("ıI", "iİ") if any(first <= ord(letter) <= last for letter in pair)]
+            return re.sub("[ıIiİ]", "", others) + "".join(pairs)
         if is_c(self.name) or last < 128:
             letters = "".join([chr(code) for code in range(first, min(last, 127) + 1) if chr(code).isalpha()])
             return letters.lower() + letters.upper()

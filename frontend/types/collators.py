@@ -26,11 +26,11 @@ from typing import Any
 from msgspec.structs import astuple, replace
 
 from frontend.builtin.registry import unchanged
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly, guarded_conversion
 from frontend.types import oids
 from frontend.types.arrays import array_key
-from frontend.types.character_types import CharacterType, character_type, icu, is_c, is_c_utf8
+from frontend.types.character_types import NAMED, CharacterType, character_type, icu, is_c, is_c_utf8
 from frontend.types.json_types import jsonb_key
 from frontend.types.records import field_types
 from frontend.types.registry import element_type, hash_key, sort_key
@@ -108,6 +108,12 @@ class Collator:
         """Check whether the case mapping is neither that of C nor Unicode's default, as in Turkish."""
         name = self.locale.icu or self.locale.ctype
         return is_c_utf8(name) or re.split("[-_]", name)[0] in ("tr", "az", "lt")
+
+    def when_named(self) -> Collator:
+        """Return the collator that regular expressions use if the collation is not "default"."""
+        if self.locale.icu or not character_type(self.locale.ctype).has_dotless_i:
+            return self
+        return Collator(replace(self.locale, ctype=self.locale.ctype + NAMED))
 
     @cached_property
     def _icu(self) -> Any:
@@ -270,6 +276,32 @@ class _Indeterminate(Collator):
 
 INDETERMINATE = _Indeterminate()
 """The collator of operands whose collations conflict. As in PostgreSQL, it raises 42P22 only when it is used."""
+
+
+class RecordCollator(Collator):
+    """The collator of records whose fields are known only at run time, from `Record.collations`.
+
+    It has no catalog, so it raises 0A000 for a field whose collation is neither the default nor in `bytewise`.
+    """
+
+    def __init__(self, default: Locale, bytewise: tuple[int, ...]) -> None:
+        super().__init__(default)
+        self._identity = ("record", self._identity), ()
+        self.order, self.is_exact = self._identity, False
+        self._known: dict[int, Collator | None] = {**dict.fromkeys(bytewise), 0: self}
+
+    def _row_key(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
+        collations = getattr(row, "collations", ())
+        if not collations:
+            return super()._row_key(row)
+        if not self._known.keys() >= set(collations):
+            raise unsupported("comparing records of unknown structure whose fields have their own collations")
+        return _of_fields(tuple([self._known[oid] for oid in collations]))._row_key(row)
+
+
+@lru_cache(maxsize=1024)
+def _of_fields(fields: tuple[Collator | None, ...]) -> Collator:
+    return Collator(C_LOCALE, fields)
 
 
 def _indeterminate(purpose: str) -> SqlError:

@@ -19,6 +19,11 @@ def words_of(text: str) -> list[list[str]]:
     return [groups_of(f"  {word} ") for word in _WORD.findall(text.replace("İ", "i").replace("Σ", "σ").lower())]
 
 
+def ascii_only(text: str) -> str:
+    """Return `text` with a separator in place of each non-ASCII character, as the locale C reads it."""
+    return text.encode("ascii", "replace").decode()
+
+
 def groups_of(text: str) -> list[str]:
     """Return all three-character substrings of `text`, without lower-casing or padding it."""
     return [text[place : place + 3] for place in range(len(text) - 2)]
@@ -39,7 +44,7 @@ def indexed_trigrams(text: str) -> set[str]:
 
 
 def similar_trigrams(text: str) -> set[str]:
-    """Return a set that overlaps the `indexed_trigrams` of each text that is similar to `text` in any locale."""
+    """Return a set that overlaps the `indexed_trigrams` of each text that is similar to `text` outside the locale C."""
     found: set[str] = set()
     for group in trigrams(text) | trigrams(text.replace("I", "ı")):
         for first, second, third in product(*[_INDEXED_AS.get(letter, letter) for letter in group]):
@@ -49,6 +54,16 @@ def similar_trigrams(text: str) -> set[str]:
             if second == "i":
                 found.update([f"{first}i ", " i "])
     return found
+
+
+def similar_prefixes(text: str) -> set[bytes]:
+    """Return UTF-8 prefixes, one of which begins an indexed trigram of each text that is similar in the locale C.
+
+    A word of that locale can be part of a longer indexed word, in which a non-ASCII letter precedes or follows it.
+    """
+    groups = trigrams(ascii_only(text))
+    after_kelvin = {f"k{group[2]}" for group in groups if group[1] == " "}  # The Kelvin sign is indexed as k.
+    return {group.rstrip().encode() for group in groups | after_kelvin} | {bytes([lead]) for lead in range(0xC2, 0xF1)}
 
 
 def pattern_trigrams(pattern: str) -> set[str]:

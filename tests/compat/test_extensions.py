@@ -51,7 +51,7 @@ ANSWERS = {
     "similarity('word', 'two words')": "0.36363637",
     "word_similarity('word', 'two words')": "0.8",
     "strict_word_similarity('word', 'two words')": "0.5714286",
-    "show_trgm('Ab c1 öx')": '{0xb3fffc,0x13965c,"  a","  c"," ab"," c1",0x42382e,"ab ","c1 "}',
+    "show_trgm('Ab c1 öx')": '{"  a","  c","  x"," ab"," c1"," x ","ab ","c1 "}',
     "'word' % 'two words' AND 'word' <% 'two words' AND NOT 'abc' % 'xyz'": "true",
     "'word' <-> 'two words'": "0.6363636",
     "5 % 3": "2",

@@ -18,7 +18,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from frontend.types.trigrams import indexed_trigrams, similar_trigrams, trigrams
+from frontend.types.trigrams import ascii_only, indexed_trigrams, similar_prefixes, similar_trigrams, trigrams
 from tests.compat.differential import differences
 from tests.oracle import Oracle, client, icu_oracle, needs_icu
 from tests.server import Server
@@ -118,6 +118,7 @@ def test_trigrams_map_case_as_the_locale_does(node: Server, connection: Connecti
             INSERT INTO t VALUES ('IŞIK İZMİR ΟΔΟΣ'); CREATE INDEX ON t USING gin (a gin_trgm_ops); ANALYZE t""")
         query = f"SELECT similarity(a, '{lowered}') * word_similarity('{lowered}', a) FROM t WHERE a % '{lowered}'"
         assert column(own, query) == [1]
+        assert column(own, "SELECT show_trgm('öx')") == [["0xb3fffc", "0x13965c", "0x42382e"]]
         assert "t_a_idx" in str(column(own, f"EXPLAIN {query}"))
 
 
@@ -128,6 +129,34 @@ def test_a_trigram_index_finds_every_text_that_shares_a_trigram() -> None:
         groups = [trigrams(text.replace("I", small_i)) for text in texts]
         for row, query in product(range(len(texts)), repeat=2):
             assert stored[row] & searched[query] or not groups[row] & groups[query]
+
+
+def test_a_trigram_index_finds_every_text_that_shares_a_trigram_in_c() -> None:
+    texts = ["".join(letters) for letters in product("abéİ\u212a ", repeat=4)]
+    for query in ("a", "ab", "bab", "aéb"):
+        prefixes, wanted = tuple(similar_prefixes(query)), trigrams(ascii_only(query))
+        for text in [text for text in texts if trigrams(ascii_only(text)) & wanted]:
+            assert any(group.encode().startswith(prefixes) for group in indexed_trigrams(text)), (query, text)
+
+
+def test_regular_expressions_pair_i_as_a_named_turkish_collation_does(connection: Connection) -> None:
+    connection.execute("CREATE COLLATION turkish (locale = 'tr_TR.UTF-8')")
+    query = "SELECT regexp_replace('iIıİ' COLLATE turkish, p, '-', 'gi') FROM unnest('{i,İ,I,ı,[H-J],[^i]}'::text[]) p"
+    assert column(connection, query) == ["-Iı-", "-Iı-", "i--İ", "i--İ", "i--İ", "i--İ"]
+    assert column(connection, "SELECT 'I' ~* 'i' COLLATE \"tr-x-icu\" AND 'I' !~* 'i' COLLATE turkish") == [True]
+    with pytest.raises(errors.FeatureNotSupported, match="back reference"):
+        connection.execute(r"SELECT 'iI' ~* '(i)\1' COLLATE turkish")
+
+
+def test_combining_marks_begin_and_continue_words_as_in_postgresql(connection: Connection, oracle: Oracle) -> None:
+    texts = [form.format(mark) for mark in "\u0301\u05b0\u093e\u0f3e\u1715\u20dd" for form in ("{}a", "a{}a", "a-{}")]
+    query = "SELECT ts_parse('default', t)::text FROM unnest(%s::text[]) t"
+    with psycopg.connect(oracle.dsn, autocommit=True) as admin:
+        admin.execute("CREATE DATABASE marks TEMPLATE template0 LOCALE 'C.utf8'")
+        with psycopg.connect(oracle.dsn, dbname="marks") as reference:
+            expected = column(reference, query, texts)
+        admin.execute("DROP DATABASE marks")
+    assert column(connection, query, texts) == expected
 
 
 def test_stop_words_are_those_of_postgresql(connection: Connection) -> None:

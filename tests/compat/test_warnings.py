@@ -1,6 +1,9 @@
-"""DDL that deliberately does less than in PostgreSQL says so in a warning."""
+"""A statement that would differ from PostgreSQL says so in a warning, or is refused."""
 
 from __future__ import annotations
+
+import pytest
+from psycopg import errors
 
 from tests.server import Server
 
@@ -26,3 +29,61 @@ def test_drop_owned_names_the_privileges_that_it_leaves(boreal: Server) -> None:
     script = """CREATE ROLE giver; CREATE ROLE taker; CREATE TABLE t (); ALTER TABLE t OWNER TO giver;
         GRANT SELECT ON t TO taker; SET ROLE taker; DROP OWNED BY taker; RESET ROLE; DROP OWNED BY taker"""
     assert _notices(boreal, script) == ['role "taker" keeps the privileges that role "giver" has granted for "t"']
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "CREATE VIEW v AS SELECT a {} 'x' FROM t",
+        "ALTER TABLE t ADD CHECK (a {} 'x')",
+        "ALTER TABLE t ADD b bool GENERATED ALWAYS AS (a {} 'x') STORED",
+        "CREATE INDEX ON t (a) WHERE a {} 'x'",
+        "CREATE POLICY p ON t USING (a {} 'x')",
+        "CREATE DOMAIN d AS hidden.citext CHECK (VALUE {} 'x')",
+        "CREATE FUNCTION f(a hidden.citext) RETURNS bool RETURN a {} 'x'",
+        "CREATE TRIGGER g BEFORE UPDATE ON t FOR ROW WHEN (NEW.a {} 'x') "
+        "EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    ],
+)
+def test_a_definition_names_an_operator_outside_the_path(boreal: Server, definition: str) -> None:
+    script = f"""CREATE SCHEMA hidden; CREATE EXTENSION citext SCHEMA hidden; CREATE TABLE t (a hidden.citext);
+        {definition}; INSERT INTO t VALUES ('x'); ALTER TABLE t RENAME a TO z"""
+    assert _notices(boreal, script.format("OPERATOR(hidden.=)")) == []
+    assert set(_notices(boreal, script.format("="))) == {
+        'the definition uses operator = of extension "citext", which is not in the search path'
+    }
+
+
+def test_a_cursor_says_that_its_effects_come_early(boreal: Server) -> None:
+    script = """CREATE FUNCTION f() RETURNS int RETURN 1; DECLARE a CURSOR FOR SELECT f() FROM pg_am;
+        CREATE FUNCTION opens() RETURNS void SECURITY DEFINER LANGUAGE sql
+            AS 'DECLARE b CURSOR WITH HOLD FOR SELECT f()';
+        SELECT opens(); DECLARE c CURSOR WITH HOLD FOR SELECT f(); DECLARE d CURSOR FOR TABLE pg_am"""
+    assert _notices(boreal, script) == [
+        f'cursor "{name}" locks rows and calls functions before its rows are fetched' for name in "ab"
+    ]
+
+
+@pytest.mark.parametrize("assignment", ["NEW := ROW(1, 1.25)", "OLD := ROW(1.5, 1.0)", "SELECT 1, 1.25 INTO NEW"])
+def test_a_row_is_not_rounded_to_fit_a_trigger_variable(boreal: Server, assignment: str) -> None:
+    script = f"""CREATE TABLE t (a int, b numeric(5, 1));
+        CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {assignment}; RETURN NEW; END';
+        CREATE TRIGGER g BEFORE INSERT ON t FOR ROW EXECUTE FUNCTION f(); INSERT INTO t VALUES (1, 1)"""
+    with pytest.raises(errors.FeatureNotSupported, match="NEW or OLD"):
+        _notices(boreal, script)
+
+
+def test_records_are_not_grouped_by_the_wrong_collation(boreal: Server) -> None:
+    script = """CREATE COLLATION c (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE TABLE t (a text COLLATE c); INSERT INTO t VALUES ('a'), ('A');
+        CREATE FUNCTION f(t) RETURNS record LANGUAGE sql AS 'SELECT $1'; SELECT DISTINCT f(t) FROM t"""
+    with pytest.raises(errors.FeatureNotSupported, match="records of unknown structure"):
+        _notices(boreal, script)
+
+
+def test_an_sql_function_cannot_redirect_its_later_statements(boreal: Server) -> None:
+    script = """CREATE SCHEMA shadow CREATE TABLE t (a int); CREATE TABLE t (a int);
+        CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SET search_path = shadow; TABLE {}'; SELECT f()"""
+    assert _notices(boreal, script.format("warned.t")) == []
+    with pytest.raises(errors.FeatureNotSupported, match="search_path"):
+        _notices(boreal, script.format("t"))

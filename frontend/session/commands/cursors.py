@@ -73,6 +73,12 @@ def _opened(
     portal.level = len(client.block.savepoints)
     # At COMMIT, the query of a SECURITY DEFINER function would run with the privileges of that function's caller.
     completes = node.hold and (client.context.is_acting or not (planned.is_stepwise and client.block.state is OPEN))
+    has_effects = planned.bound.writes or (planned.has_side_effects and planned.bound.volatile)
+    if has_effects and (
+        (node.hold and client.context.is_acting) or (planned.bound.command == "SELECT" and not planned.is_stepwise)
+    ):
+        message = f'cursor "{node.name}" locks rows and calls functions before its rows are fetched'
+        client.context.notice("01000", message, severity="WARNING")
     yield from client.portals.start(portal, view, completes=completes)
     if portal.scroll or node.hold:
         portal.kept = SpilledRows(client.limits.files)

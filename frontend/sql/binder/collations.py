@@ -10,6 +10,7 @@ values. The planner and the compiler then see plain bytea expressions, for which
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 
@@ -21,8 +22,16 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import expressions_of
 from frontend.types import oids
-from frontend.types.collations import DEFAULT_COLLATION, collation_names, locale_of, written_collation
-from frontend.types.collators import INDETERMINATE, Collator, collator_of, row_collator, same_order, string_form
+from frontend.types.collations import C_COLLATIONS, DEFAULT_COLLATION, collation_names, locale_of, written_collation
+from frontend.types.collators import (
+    INDETERMINATE,
+    Collator,
+    RecordCollator,
+    collator_of,
+    row_collator,
+    same_order,
+    string_form,
+)
 
 if TYPE_CHECKING:
     from frontend.sql.binder.statement import StatementBinding
@@ -54,6 +63,10 @@ NONE = Derived(0)
 RowOrder = tuple[tuple[int, Collator | None], ...]
 """The type and collator of each field of a row. It is empty if the fields are unknown."""
 
+_AT_RUN_TIME: RowOrder = ((0, None),)
+"""The order of records that come from a routine or from a field of another record."""
+
+_USES_REGEX = re.compile(r"regex|^substring|^citext\.(replace|split_part)")
 _RECORDS = (oids.RECORD, oids.RECORDARRAY)
 
 
@@ -173,6 +186,8 @@ def collator_for(binding: StatementBinding, operands: Sequence[logical.Expressio
     first = operands[0]
     if first.type in _RECORDS:
         order = next(filter(None, [_row_order(binding, each) for each in operands]), ())
+        if order is _AT_RUN_TIME:
+            return RecordCollator(binding.catalog.database.locale, C_COLLATIONS)
         return row_collator(binding.catalog.database.locale, tuple([collator for _, collator in order]))
     return _collator(binding, first.type, combine(binding, operands).oid)
 
@@ -192,16 +207,18 @@ def _row_order(binding: StatementBinding, value: logical.Expression) -> RowOrder
         case logical.CaseExpression(branches=branches, otherwise=otherwise):
             return _common_order(binding, [*[result for _, result in branches], otherwise])
         case logical.FieldSelect():
-            return ()
+            return _AT_RUN_TIME
     shape = types.shape_of(value, binding.shapes)
     if shape or (isinstance(value, logical.Call | logical.SetReturningCall) and is_routine(value.proc_oid)):
-        return _order_of_fields(binding, shape)
+        return _order_of_fields(binding, shape) or _AT_RUN_TIME
     return _common_order(binding, expressions_of(value))
 
 
 def _common_order(binding: StatementBinding, values: Iterable[logical.Expression]) -> RowOrder:
     """Return the order of rows that come from any of `values`. Text with different collations cannot be compared."""
     orders = [order for value in values if (order := _row_order(binding, value))]
+    if _AT_RUN_TIME in orders:
+        return _AT_RUN_TIME
     if len({tuple([oid for oid, _ in order]) for order in orders}) != 1:
         return ()
     return tuple(
@@ -261,9 +278,21 @@ def is_key(expression: object) -> TypeGuard[logical.Call]:
     return isinstance(expression, logical.Call) and expression.signature.startswith(COLLATION_KEY)
 
 
+def _call_collator(
+    binding: StatementBinding, signature: str, operands: Sequence[logical.Expression]
+) -> Collator | None:
+    collator = collator_for(binding, operands)
+    if signature.startswith(("ltree.", "pg_trgm.")):  # These have the letters and case of the database's locale.
+        default = locale_of(binding.catalog, DEFAULT_COLLATION, oids.TEXT)
+        return Collator(default) if signature.startswith("pg_trgm.") else collator_of(default)
+    if collator is not None and _USES_REGEX.search(signature) and combine(binding, operands).oid != DEFAULT_COLLATION:
+        return collator.when_named()
+    return collator
+
+
 def with_collation(binding: StatementBinding, signature: str, arguments: Sequence[logical.Expression]) -> str:
     """Return the signature of the implementation that a function has under the collation of its arguments."""
-    collator = collator_for(binding, arguments) if signature in COLLATED else None
+    collator = _call_collator(binding, signature, arguments) if signature in COLLATED else None
     return signature if collator is None else collated_signature(signature, collator, arguments[0].type)
 
 
@@ -280,9 +309,7 @@ def collated_call(
 
     `operands` are the call's arguments, or the values for which those are placeholders.
     """
-    collator = collator_for(binding, operands)
-    if call.signature.startswith(("ltree.", "pg_trgm.")):  # These ignore case as the database's locale does.
-        collator = _collator(binding, oids.TEXT, DEFAULT_COLLATION)
+    collator = _call_collator(binding, call.signature, operands)
     if collator is None:
         return call
     kind = call.arguments[0].type

@@ -86,6 +86,9 @@ def resolve_operator(
     result = None
     if binding.catalog.extensions and schema is None:
         result = _operator_in_path(binding, name, left, right, position)
+        if result is not None and not binding.follows_path:
+            _warn_of_path(binding, name, result, find_operator(binding, name, left, right, position))
+            result = None
     if result is None and (schema in (None, "pg_catalog") or binding.catalog.extensions):
         result = find_operator(binding, name, left, right, position, schema)
     if result is None:
@@ -102,11 +105,23 @@ def resolve_operator(
     return result
 
 
+def _warn_of_path(
+    binding: StatementBinding, name: str, in_path: ResolvedOperator, used: ResolvedOperator | None
+) -> None:
+    """Warn if a new definition uses another operator than the search path selects. A dump can have such definitions."""
+    if used is not None and used.operator.oid != in_path.operator.oid:
+        binding.warns_of_path = False
+        extension = used.operator.name.partition(".")[0]
+        message = f'the definition uses operator {name} of extension "{extension}", which is not in the search path'
+        binding.context.notice("01000", message, severity="WARNING", hint="Cast the operands to use another operator.")
+
+
 def _operator_in_path(
     binding: StatementBinding, name: str, left: int, right: int, position: int
 ) -> ResolvedOperator | None:
     """Return the operator that the search path selects, or None if there is none or the text is a stored definition."""
-    if not binding.follows_path or binding.view_depth or (binding.variables and binding.variables.is_stored):
+    is_stored = binding.view_depth or (binding.variables and binding.variables.is_stored)
+    if is_stored or not (binding.follows_path or binding.warns_of_path):
         return None
     keys = extension_operators(binding.catalog, name, None)
     visible = [key for key in keys if schema_of(binding.catalog, key) in binding.search_path]

@@ -218,6 +218,7 @@ class StatementBinding:
         common_table: The innermost WITH query whose text is being bound, or None.
         follows_path: Operators in the search path hide those of extensions outside it, except in stored text. False for
             text that will be stored, because that does not record the schemas of operators.
+        warns_of_path: The text is a new definition, and has had no warning yet that it does not follow the path.
         functions: The pg_proc OIDs of all functions that the statement calls.
         constraints: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns, and
             of the constraints that it names in ON CONFLICT. Keys used inside views are excluded.
@@ -236,7 +237,7 @@ class StatementBinding:
     """
 
     expands_views = True
-    follows_path = False
+    follows_path = warns_of_path = False
 
     def __init__(
         self,

@@ -163,6 +163,7 @@ def bind_expression(
             function; 42P17 if an index or generation expression is not immutable; or any other expression error.
     """
     binding = StatementBinding(catalog, search_path, system or NoSystemRelations(), context)
+    binding.warns_of_path = search_path is not STORED_PATH
     binding.view_depth = int(search_path is STORED_PATH)
     columns = () if table is None else table.columns
     ids = {column.number: column.number for column in columns}

@@ -32,7 +32,7 @@ from frontend.types.hstore import members
 from frontend.types.json_types import JsonNumber, parse_json
 from frontend.types.numeric import parse_numeric
 from frontend.types.registry import element_type
-from frontend.types.trigrams import indexed_trigrams, pattern_trigrams, similar_trigrams
+from frontend.types.trigrams import indexed_trigrams, pattern_trigrams, similar_prefixes, similar_trigrams
 from frontend.types.tsquery import tree_of
 from frontend.types.tsvector import lexemes
 from storage.catalog.objects import SPATIAL_CLASSES, Index
@@ -198,6 +198,7 @@ _TRIGRAMS = OperatorClass(
         "~~*": lambda pattern: _all(_groups(pattern_trigrams(pattern))),
         "=": lambda text: _all(_groups(indexed_trigrams(text))),
         "%": lambda text: [_groups(similar_trigrams(text))],
+        "% in C": lambda text: [similar_prefixes(text)],
     },
 )
 

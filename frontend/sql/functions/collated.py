@@ -30,8 +30,9 @@ from frontend.sql.functions import comparison_operators, hashing
 from frontend.sql.functions.aggregation.aggregates import KeyedExtreme
 from frontend.sql.functions.text.regular_expressions import Flags
 from frontend.types.arrays import flatten
-from frontend.types.character_types import CharacterType, character_type
+from frontend.types.character_types import CharacterType, character_type, is_c
 from frontend.types.collators import INDETERMINATE, Collator
+from frontend.types.trigrams import ascii_only
 
 # The functions of these modules are looked up below.
 for _module in (
@@ -258,12 +259,13 @@ def _search(signature: str, ctype: CharacterType) -> Any:
 
 @_collated(*[name for name in _SIGNATURES if name.startswith("pg_trgm.")])
 def _trigrams(signature: str, collator: Collator, type_oid: int) -> ScalarImplementation | None:
-    ordinary, lower = SCALARS[signature], character_type(collator.locale.ctype).lower_each
-    if lower("I") == "i":
+    ordinary, ctype = SCALARS[signature], character_type(collator.locale.ctype)
+    if not (is_c(ctype.name) or ctype.has_dotless_i):
         return None
+    adapt = ctype.lower_each if ctype.has_dotless_i else ascii_only
     return replace(
         ordinary,
-        call=lambda *values: ordinary.call(*[lower(each) if isinstance(each, str) else each for each in values]),
+        call=lambda *values: ordinary.call(*[adapt(each) if isinstance(each, str) else each for each in values]),
     )
 
 

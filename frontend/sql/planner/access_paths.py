@@ -35,6 +35,7 @@ from frontend.sql.plan.walk import conjunction, conjuncts
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.probes import Probes
 from frontend.types import oids
+from frontend.types.character_types import is_c
 from frontend.types.collators import Collator, same_order
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import element_type
@@ -600,6 +601,8 @@ def inverted_search(
                 continue
             if element_type(expression.type) and not element_type(right.type):
                 continue  # ltree[] @> ltree is not the containment of arrays.
+            if operator == "%" and condition.collator is not None and is_c(condition.collator.locale.ctype):
+                operator = "% in C"
             if operator not in known:
                 operator = with_operand(operator, right.type)
             if operator in known and stripped(left) == expression and is_independent(right, own):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.assignments import assign_part
 from frontend.sql.binder.coercion import coerce, coerce_to, unknown_to_text
 from frontend.sql.binder.collations import derive, field_collations
@@ -26,7 +26,7 @@ from frontend.types.records import field_types
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Column
 from storage.catalog.type_oids import HSTORE, form_of
-from storage.encoding.records import record_class_for
+from storage.encoding.records import Record, record_class_for
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -215,15 +215,33 @@ class RowType:
     def conform(self, context: Context, row: Any, message: str) -> Any:
         """Return a row, or None, as an instance of `record`. Raise 42804 if it has another structure.
 
-        If the row does not know its modifiers, its values are fitted to those of the fields, as by an assignment.
+        If the row does not know its modifiers, its values must satisfy those of the fields.
         """
         if row is None or type(row) is self.record:
             return row
         typmods = getattr(row, "typmods", ())
         self.require(context, field_types(row), typmods, message)
-        if not typmods and self._modified:
-            row = list(row)
-            for place, field in self._modified:
-                if row[place] is not None:
-                    row[place] = type_by_oid(field.type).apply_typmod(row[place], field.typmod, False)
+        if not typmods and self._modified and not self._fits(row):
+            raise SqlError("42804", message)
         return self.record(row)
+
+    def unconverted(self, context: Context, row: Any) -> Any:
+        """Return a value that is to be assigned to NEW or OLD. Raise 0A000 if that would convert one of its fields.
+
+        In PostgreSQL, these variables take on the type of the row.
+        """
+        if isinstance(row, Record) and type(row) is not self.record:
+            base, fields = Types(context.catalog).base, zip(row, row.types, self.record.types, strict=False)
+            is_alike = all(item is None or base(given)[0] == base(wanted)[0] for item, given, wanted in fields)
+            if not (is_alike and self._fits(row)):
+                raise unsupported("assigning a row of another type to NEW or OLD", hint="Cast it to the table's type.")
+        return row
+
+    def _fits(self, row: Sequence[Any]) -> bool:
+        """Check whether the modifiers of the fields leave the values of a row as they are."""
+        for place, field in self._modified:
+            if place < len(row) and (item := row[place]) is not None:
+                fitted = type_by_oid(field.type).apply_typmod(item, field.typmod, True)
+                if fitted != item and repr(fitted) != repr(item):  # NaN does not equal itself.
+                    return False
+        return True

@@ -320,7 +320,15 @@ class _Compiler:
         for place, variable in enumerate(variables):
             self.set(variable, f"new[{place}]")
 
+    def is_trigger_row(self, target: tree.Target) -> bool:
+        """Check whether a target is the whole of NEW or OLD."""
+        return bool(self.layout.relation) and target.variable.number < 2 and not target.steps
+
     def assign(self, target: tree.Target, sql: tree.Sql) -> None:
+        if self.is_trigger_row(target):
+            self.line(f"new = {self.value(sql, lambda query, row: conversions.assigned(query, row, oids.RECORD))}")
+            self.store([target], "new", oids.RECORD, as_whole=True)
+            return
         subscripts = [step for step in target.steps if isinstance(step, list)]
         if len(target.steps) == 1 and subscripts and self.assign_element(target.variable, subscripts[0], sql):
             return
@@ -360,6 +368,8 @@ class _Compiler:
     def store(self, targets: Sequence[tree.Target], code: str, type_code: object, *, as_whole: bool = False) -> None:
         """Emit the assignment of a value to one target, or of a row's fields to the targets."""
         site = statements.into(self.layout, targets, as_whole)
+        if as_whole and self.is_trigger_row(targets[0]):
+            code = f"{self.name(self.row_type)}.unconverted(context, {code})"
         self.set_all(
             site.variables, f"{self.name(site)}.apply(session, {self.values(site.variables)}, {code}, {type_code})"
         )

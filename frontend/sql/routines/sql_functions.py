@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from frontend.builtin.lookup import is_routine
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql import binder
@@ -103,7 +103,7 @@ def result_of(
         return converted
     if len(values) == 1 and kind != "p" and values[0].type != oids.UNKNOWN and types.is_row(values[0].type):
         if fields is None:
-            return values[0]
+            return conversions.self_describing(query, values[0])
         if oids.RECORD in (values[0].type, result):
             return conversions.by_fields(query, values[0], partial(_row, query, result, fields))
         if can_coerce(binding, values[0].type, result, "a"):
@@ -142,6 +142,24 @@ def _mismatch(query: Query, result: int, detail: str) -> SqlError:
     return SqlError("42P13", message, detail=detail)
 
 
+def _require_same_names(context: Context, query: sites.Query, arguments: Sequence[Any], path: Sequence[str]) -> None:
+    """Raise 0A000 if a statement has other relations or functions under `path`, with which its function began.
+
+    PostgreSQL resolves the names of all statements before it runs the first.
+    """
+    meanings, variables = [], query.binder_variables(arguments)
+    for each in () if variables.is_stored else (path, context.search_path):
+        binding = StatementBinding(context.definitions, each, registry, context, variables=variables)
+        try:
+            binder.bind_statement(binding, query.node)
+        except SqlError as error:
+            query.locate(error)
+            raise
+        meanings.append((binding.relations, binding.functions))
+    if meanings[:1] != meanings[1:]:
+        raise unsupported("a change of search_path that affects a later statement of an SQL function")
+
+
 class _SqlFunction:
     """The compiled body of an SQL function or procedure."""
 
@@ -171,7 +189,10 @@ class _SqlFunction:
 
     def run(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
         result = Result([], 0, None)
+        path = context.search_path if len(self._queries) > 1 else None
         for query in self._queries:
+            if path is not None and query.is_planned and context.search_path != path:
+                _require_same_names(context, query, arguments, path)
             result = query.run(session, arguments)
         if self._result == oids.VOID:
             return [] if self._returns_set else None

@@ -16,8 +16,10 @@ import unicodedata
 from collections.abc import Iterator
 
 from frontend.sql.text_search.objects import TokenType
+from frontend.types.character_types import icu
 
 _LETTER, _MARK, _SPACE, _OTHER = "\x80\x81\x82\x83"
+_SPACING_MARKS = "\u0f3e\u0f3f\u1b44\u1baa\ua953"  # These continue a word, though not alphabetic.
 _CLASSES = {
     "letter": "A-Za-z\x80", "word": "A-Za-z\x80\x81", "alnum": "A-Za-z0-9\x80", "part": "A-Za-z0-9\x80\x81",
     "space": " \t-\r\x82", "pause": " \t-\r,;!?()\"'",
@@ -87,7 +89,8 @@ class _Shapes(dict[int, str]):
         elif category[0] == "L" or category in ("Nd", "Nl") or character.isupper() or character.islower():
             shape = _LETTER
         elif category[0] == "M" or category == "Cf":
-            shape = _MARK
+            continues = category != "Mc" or character in _SPACING_MARKS
+            shape = _LETTER if icu().Char.isUAlphabetic(code) else _MARK if continues else _OTHER
         else:
             shape = _SPACE if character.isspace() and character not in "\x85\xa0\u2007\u202f" else _OTHER
         if code < 0x10000:

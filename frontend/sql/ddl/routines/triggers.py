@@ -217,6 +217,7 @@ def _condition(
     catalog, path = environment.draft.catalog, environment.context.search_path
     table = logical.ViewTarget.of(relation) if isinstance(relation, View) else relation
     binding = StatementBinding(catalog, path, registry, environment.context)
+    binding.warns_of_path = True
     condition, old_ids, new_ids = bind_condition(binding, table, node.condition)
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1", position=node.condition.position)

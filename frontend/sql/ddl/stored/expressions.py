@@ -303,7 +303,7 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     if query.into is not None:
         raise SqlError("0A000", "views must not contain SELECT INTO")
     binding = StatementBinding(catalog, context.search_path, registry, context)
-    binding.row_security = False
+    binding.row_security, binding.warns_of_path = False, True
     bound = bind_query(binding, deepcopy(query), None)
     plan = bound.finish()
     if binding.parameters:

@@ -38,6 +38,7 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         variables = parameters_of(routine, statement)._replace(is_stored=False)
         binding = StatementBinding(catalog, path, registry, environment.context, variables=variables)
         binding.row_security, binding.spelling = False, ResolvedShorthand()
+        binding.warns_of_path = True
         binder.bind_statement(binding, statement)
         binding.check_literals()
         spell_out(statement, binding)

@@ -229,6 +229,7 @@ def _bind(
     binding = StatementBinding(environment.draft.catalog, search_path, registry, environment.context)
     binding.row_security = False
     binding.spelling = ResolvedShorthand()
+    binding.warns_of_path = search_path is not STORED_PATH
     ids = {column.number: column.number for column in table.columns}
     for _ in ids:
         binding.new_id()

@@ -27,7 +27,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import text_cache
 from frontend.sql.functions.text.regex_engine import END, UNBOUNDED_WAYS, WAYS_MAX, Expression, linear, python_source
 from frontend.sql.functions.text.regex_rules import Term, loosened, repetition, sequence
-from frontend.types.character_types import ASCII, CharacterType, Ranges
+from frontend.types.character_types import ASCII, NAMED, CharacterType, Ranges
 from frontend.types.integers import saturating_int
 
 REPEAT_MAX = 255
@@ -845,6 +845,8 @@ def compile_expression(pattern: str, flags: Flags = DEFAULT_FLAGS) -> Expression
         is_ambiguous = parser.overlapping_branches or (parser.chooses_strings and parser.choice_count > 1)
         needs_rules = mixed or (is_ambiguous and not _is_deterministic(tree, frozenset()))
         ignores_case = flags.ignore_case and parser.refers_back
+        if ignores_case and flags.ctype.name.endswith(NAMED):
+            raise unsupported("a back reference that ignores case under a Turkish or Azerbaijani collation")
         depends_on_alphabet = parser.depends_on_alphabet or (ignores_case and flags.ctype is not ASCII)
         re_flags = (0 if flags.beyond_ascii else re.ASCII) | (re.IGNORECASE if ignores_case else 0)
         return Expression(
