@@ -326,7 +326,13 @@ class _Compiler:
 
     def assign(self, target: tree.Target, sql: tree.Sql) -> None:
         if self.is_trigger_row(target):
-            self.line(f"new = {self.value(sql, lambda query, row: conversions.assigned(query, row, oids.RECORD))}")
+
+            def as_row(query: Query, value: logical.Expression) -> logical.Expression:
+                if not query.binding.types.is_row(value.type):
+                    value = conversions.assigned(query, value, self.layout.columns[target.variable.number].type)
+                return conversions.assigned(query, value, oids.RECORD)
+
+            self.line(f"new = {self.value(sql, as_row)}")
             self.store([target], "new", oids.RECORD, as_whole=True)
             return
         subscripts = [step for step in target.steps if isinstance(step, list)]

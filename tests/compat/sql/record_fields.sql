@@ -39,3 +39,7 @@ SELECT mixed(g % 2), count(*) FROM generate_series(1, 3) g GROUP BY 1 ORDER BY 1
 SELECT mixed(1) UNION SELECT mixed(1);
 SELECT count(DISTINCT mixed(a)) FROM generate_series(1, 3) a JOIN generate_series(2, 4) b ON mixed(a) = mixed(b);
 SELECT mixed(1) IN (SELECT mixed(1)), mixed(1) = ANY (ARRAY[mixed(2)]), mixed(1) IS DISTINCT FROM mixed(1);
+-- NEW and OLD also take the text of a row.
+CREATE OR REPLACE FUNCTION assigns() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    OLD := '(3,1.25,a,,,)'; NEW := replace(OLD::text, 'a', 'b'); OLD := NULL::text; RETURN NEW; END $$;
+INSERT INTO fired VALUES (1) RETURNING *;
