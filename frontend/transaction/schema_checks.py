@@ -84,7 +84,7 @@ class SchemaChecks:
     Attributes:
         locks: An ordered set. An optimistic transaction's DDL takes them in the lock table only at COMMIT.
         read: The storage IDs of the tables that have been read, also by statements that were rolled back.
-        changed: The IDs of the names and parts that DDL has changed.
+        changed: The IDs of the names and parts that DDL has changed, and of the tables whose domains it has validated.
     """
 
     __slots__ = ("changed", "locks", "read")

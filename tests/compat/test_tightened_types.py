@@ -64,3 +64,13 @@ def test_the_row_stays_hidden(boreal: Server, oracle: Oracle, condition: str, pl
         reader.run("ROLLBACK")
         if place != "view":  # HISTORY on a view shows the rows that it had.
             assert reader.run(past).sqlstate == "42501"
+
+
+def test_a_copied_value_does_not_escape_a_new_domain_constraint(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin, writer = pair.connect(), pair.connect().boreal
+        admin.require("CREATE DOMAIN d AS text; CREATE TABLE t AS SELECT 'cats'::d AS s; CREATE TABLE copied (s d)")
+        writer.connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO copied TABLE t")
+        admin.require(f"DELETE FROM t; {_STRICTER}")
+        assert writer.run("COMMIT").sqlstate == "40001"
+        assert writer.values("TABLE copied") == []

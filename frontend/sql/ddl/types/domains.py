@@ -30,7 +30,7 @@ from frontend.sql.parser.ast import Expression
 from frontend.sql.system_catalog import registry
 from frontend.transaction.lock_modes import DDL_SHARE
 from storage.catalog import type_oids
-from storage.catalog.objects import Column, Constraint, Domain, Table
+from storage.catalog.objects import Column, Constraint, Domain, Table, is_temporary
 
 
 @executes(ast.CreateDomain)
@@ -223,6 +223,10 @@ def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | N
     test = check and constraint_test(domain, check, environment.context)
     columns = list(_columns_of(environment, domain))
     environment.lock_tables([table for table, _ in columns], DDL_SHARE)
+    checks = environment.transaction.schema_checks
+    assert checks is not None
+    # A writer that only copies values of the domain does not check them, so its plan does not depend on the domain.
+    checks.changed.update([table.oid for table, _ in columns if not is_temporary(table.oid)])
     for table, column in columns:
         for chunk in table_rewrite.table_rows(environment, table):
             for _, row in chunk:
