@@ -7,7 +7,7 @@ nodes, before and after COMMIT, and changes with the row. All other tids are *pa
     long    88 bits of key or key hash, 39 of checksum    exceeds them: only Boreal's text format can represent it
 
 Clients divide a table into ranges of page positions, up to `relpages` or without an upper bound. Compared with a page
-position, every row therefore lies at (0,1), so that exactly one of those ranges has it.
+position, every row therefore lies in page 0, so that exactly one of those ranges has it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from frontend.types.interface import invalid_syntax
 Tid = tuple[int, int]
 
 SHORT_KEYS = range(1 << 24)
-FIRST_POSITION = (0, 1)
+_FIRST_POSITION, _LAST_POSITION = (0, 1), (0, 291)  # PostgreSQL's MaxHeapTuplesPerPage
 
 # DuckDB reads both parts as signed numbers. Clients use 10**9 and 2**31 - 1 as bounds beyond any table.
 _SHORT_BLOCKS = range(0x3C000000, 0x7C000000)
@@ -55,11 +55,16 @@ def is_of_row(value: Tid) -> bool:
     return value[0] >> _BLOCK_BITS - 1 == 1 or (value[0] in _SHORT_BLOCKS and value[1] in _SHORT_OFFSETS)
 
 
-def as_bound(position: Tid) -> Tid:
-    """Return a page position that rows are compared with. Raise 0A000 if it was computed from a row's block number."""
+def rows_satisfy(compare: Callable[[Tid, Tid], bool], position: Tid) -> bool:
+    """Return `compare(ctid, position)` for a page position, which is the same for all rows.
+
+    Raise 0A000 if the position divides the first page, or was computed from a row's block number.
+    """
     if position[0] in _SHORT_BLOCKS:
         raise unsupported("a range of ctid that is computed from the block numbers of rows", hint=_NO_PAGES)
-    return position
+    if (result := compare(_FIRST_POSITION, position)) != compare(_LAST_POSITION, position):
+        raise unsupported("a range of ctid that starts or ends inside the first page", hint=_NO_PAGES)
+    return result
 
 
 def require_of_row(value: Tid) -> None:
@@ -74,7 +79,7 @@ def ordering(compare: Callable[[Tid, Tid], bool]) -> Callable[[Tid, Tid], bool]:
     def compare_tids(left: Tid, right: Tid) -> bool:
         if (is_left_row := is_of_row(left)) == is_of_row(right):
             return compare(left, right)
-        return compare(FIRST_POSITION, as_bound(right)) if is_left_row else compare(as_bound(left), FIRST_POSITION)
+        return rows_satisfy(compare, right) if is_left_row else rows_satisfy(lambda a, b: compare(b, a), left)
 
     return compare_tids
 

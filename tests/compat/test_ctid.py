@@ -125,6 +125,8 @@ def test_idioms(session: Connection, kind: str) -> None:
     "condition",
     [
         "ctid = '(0,1)'",
+        "ctid BETWEEN '(0,1)' AND '(0,1)'",
+        "'(0,5)' < ctid OR n = 0",
         "ctid IN ('(0,1)', '(0,2)')",
         "ctid = ANY (ARRAY(SELECT format('(0,%s)', g)::tid FROM generate_series(1, 9) AS g))",
         "ctid >= (SELECT format('(%s,0)', (min(ctid)::text::point)[0])::tid FROM t)",

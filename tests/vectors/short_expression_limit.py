@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from deploy.cli.main import main
 from tests.tiny_thresholds import replace_constants
+from tests.vectors import unchecked_expressions
 
 if __name__ == "__main__":
     replace_constants({"frontend.vectors.store": {"EXPRESSION_SECONDS_MAX": 1.0}})
-    main()
+    unchecked_expressions.run()

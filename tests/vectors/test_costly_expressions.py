@@ -43,7 +43,9 @@ def test_the_indexes_of_a_role_take_the_share_of_one_session() -> None:
         db.run("DO $$ BEGIN FOR i IN 1..2000 LOOP PERFORM note FROM item WHERE id = i; END LOOP; END $$")
         return server.busy_seconds - before
 
-    with Server() as server:
+    server = Server()
+    server.module = "tests.vectors.unchecked_expressions"
+    with server:
         db = Database(server)
         db.run("ANALYZE item")
         start_endless_index(db, 0)

@@ -249,19 +249,20 @@ def test_hidden_rows_are_not_observable(db: Database) -> None:
     assert seen[0] == seen[1]
 
 
-def test_the_node_calls_no_function_that_the_owner_may_not(plain: Database) -> None:
+def test_the_node_calls_no_function_that_the_owner_may_not() -> None:
     """Otherwise the owner could test a guess of the function's result, because a row with an error has no vector."""
-    nearest = plain.nearest(is_indexed=False)
-    [(guess,)] = plain.run(f"SELECT md5('{nearest[0]}')")
-    plain.run(
-        f"""CREATE INDEX ON item USING hnsw (v vector_l2_ops)
-        WHERE 1 / (md5(id::text) <> '{guess}')::int = 1 OR id >= 0;
-        ANALYZE item; ALTER TABLE item OWNER TO pg_monitor; REVOKE EXECUTE ON FUNCTION md5(text) FROM PUBLIC"""
-    )
-    try:
+    node = Server()
+    node.module = "tests.vectors.unchecked_expressions"
+    with node:
+        plain = Database(node)
+        nearest = plain.nearest(is_indexed=False)
+        [(guess,)] = plain.run(f"SELECT md5('{nearest[0]}')")
+        plain.run(
+            f"""CREATE INDEX ON item USING hnsw (v vector_l2_ops)
+            WHERE 1 / (md5(id::text) <> '{guess}')::int = 1 OR id >= 0;
+            ANALYZE item; ALTER TABLE item OWNER TO pg_monitor; REVOKE EXECUTE ON FUNCTION md5(text) FROM PUBLIC"""
+        )
         assert plain.nearest("id >= 0", is_indexed=False) == nearest
-    finally:
-        plain.run("GRANT EXECUTE ON FUNCTION md5(text) TO PUBLIC")
 
 
 def test_partial_indexes_domains_and_partitions(plain: Database) -> None:

@@ -18,7 +18,6 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.sequence_allocator import changes_values
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
-from frontend.sql.parser.commands.statistics import CreateStatistics
 from frontend.transaction.lock_modes import (
     ACCESS_EXCLUSIVE,
     BLOCKS_WRITERS,
@@ -41,7 +40,7 @@ _LEVELS: dict[type[ast.Statement] | str, int] = {
     # Statements
     ast.Comment: SHARE_UPDATE_EXCLUSIVE,
     ast.CreateTable: SHARE_UPDATE_EXCLUSIVE,  # on the tables that it inherits from
-    CreateStatistics: SHARE_UPDATE_EXCLUSIVE,
+    "attachment": SHARE_UPDATE_EXCLUSIVE,  # on the table of a new `TableAttachment`
     "grant": SHARE_UPDATE_EXCLUSIVE,  # PostgreSQL locks only the catalog row.
     "rename index": SHARE_UPDATE_EXCLUSIVE,
     "concurrently": SHARE_UPDATE_EXCLUSIVE,
@@ -66,6 +65,7 @@ _LEVELS: dict[type[ast.Statement] | str, int] = {
 }
 """Everything else takes ACCESS EXCLUSIVE."""
 
+ATTACHMENT_LEVEL = _LEVELS["attachment"]
 FOREIGN_KEY_LEVEL = _LEVELS["add foreign key"]
 
 _RECURSIVE_ACTIONS = (
@@ -76,7 +76,7 @@ _RECURSIVE_ACTIONS = (
 
 _WITH_RELATION = (
     ast.AlterTable, ast.AlterPolicy, ast.Cluster, ast.CreateIndex, ast.CreatePolicy, ast.CreateTrigger,
-    ast.RefreshMaterializedView, ast.Reindex, ast.Rename, ast.SetSchema, CreateStatistics,
+    ast.RefreshMaterializedView, ast.Reindex, ast.Rename, ast.SetSchema,
 )  # fmt: skip
 
 

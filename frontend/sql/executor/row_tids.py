@@ -41,7 +41,7 @@ def tid_maker(table: Table) -> Callable[[bytes, bytes], Tid]:
 
 def may_pass(compare: Callable[[Tid, Tid], bool], bound: Tid | None) -> bool:
     """Return False if no row satisfies `compare(ctid, bound)`, so that the scan can be skipped."""
-    return bound is not None and (tids.is_of_row(bound) or compare(tids.FIRST_POSITION, tids.as_bound(bound)))
+    return bound is not None and (tids.is_of_row(bound) or tids.rows_satisfy(compare, bound))
 
 
 def check_lookups(values: Iterable[Any]) -> None:

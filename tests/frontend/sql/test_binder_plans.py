@@ -145,7 +145,10 @@ def test_sort_and_limit_are_below_the_projection() -> None:
 
 
 def test_sort_key_with_a_side_effect_is_computed_once() -> None:
-    plan = bound("SELECT random() AS r FROM account ORDER BY r").plan
+    output = bound("SELECT random() AS r FROM account ORDER BY r").plan
+    assert isinstance(output, logical.Project)
+    assert all(isinstance(each, logical.ColumnRef) for each in output.expressions)
+    plan = output.input
     assert isinstance(plan, logical.Sort)
     assert isinstance(plan.input, logical.Project)
     assert isinstance(plan.keys[0].expression, logical.ColumnRef)

@@ -11,6 +11,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import MemberKind, implements, missing, skip_missing
+from frontend.sql.ddl.lock_levels import ATTACHMENT_LEVEL
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
 from frontend.sql.parser import ast
@@ -32,6 +33,7 @@ def create_statistics(environment: DdlEnvironment, node: CreateStatistics) -> st
         detail = names.unsupported_detail(table)
         raise SqlError("42809", f'cannot define statistics for relation "{table.name}"', detail=detail)
     names.require_owner(environment, table)
+    environment.lock_tables([table], ATTACHMENT_LEVEL)
     schema = names.schema_of(environment, table)
     if node.names:
         schema = names.creation_schema(environment, names.relation_name(node.names), "permanent")
