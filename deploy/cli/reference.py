@@ -335,10 +335,14 @@ def _is_sqlstate(text: str) -> bool:
 
 def error_classes() -> list[type[BorealError]]:
     """Return BorealError and all its subclasses, after importing the modules that define them."""
-    for path in sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
-        if re.search(r"\((BorealError|NodeFatal|CorruptData|SqlError)\)", path.read_text("utf-8")):
-            importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
-    return list(_tree(BorealError))
+    sources = {path: path.read_text("utf-8") for package in PACKAGES for path in sorted((ROOT / package).rglob("*.py"))}
+    found: list[type[BorealError]] = []
+    while found != (found := list(_tree(BorealError))):  # A new class may have subclasses in further modules.
+        derived = re.compile(rf"class \w+\(({'|'.join([each.__name__ for each in found])})\)")
+        for path, source in sources.items():
+            if derived.search(source):
+                importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
+    return found
 
 
 def _tree(root: type[BorealError]) -> Iterator[type[BorealError]]:

@@ -178,6 +178,8 @@ BARRIERS = [
 def test_every_read_committed_statement_has_a_barrier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("frontend.wire.connection", "frontend.session.state.context"):
         monkeypatch.setattr(f"{module}.SHARED_SECONDS", 3600.0)
+    # A statement that is slow, if only for a garbage collection, would wait for a forked worker and lose its barrier.
+    monkeypatch.setattr("frontend.offload.watchdog.Watchdog.start", lambda *_: None)
 
     async def work(client: Client) -> None:
         await client.count_barriers(query(SETUP))
