@@ -44,7 +44,10 @@ class SequenceFunctions(Protocol):
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int: ...
 
-    def prepare_sequence_change(self, before: SequenceRecord, after: SequenceRecord) -> None:
+    def is_last_statement(self) -> bool:
+        """Check whether the transaction is known to end with the running statement."""
+
+    def prepare_sequence_change(self, before: SequenceRecord, after: SequenceRecord, *, restarts: bool) -> None:
         """Keep other transactions from drawing values until this one ends. Raises `LockConflict`."""
 
     def sequence_catalog(self, sequence_oid: int) -> Catalog:

@@ -4,13 +4,14 @@
     a lock that blocks writers, and has read the table   write to the table: the rows' key range is checked
     SHARE UPDATE EXCLUSIVE or a stronger lock            DDL statement that has locked the table
     a weaker lock                                        DDL statement that has locked it in ACCESS EXCLUSIVE mode
+    written to the table                                 LOCK TABLE that blocks writers, if its holder has written too
     written with a plan for the table                    DDL statement that has changed it and blocks writers
     resolved a name in a fixed snapshot                  DDL statement that has given that name another meaning
 
 A transaction that locks a table but never reads it has relied on none of its rows. It is ordered after the concurrent
 writers, so ADD COLUMN can commit although another region writes all the time.
 
-All but the first use the journal's check of dependencies: one proposal lists an ID in `catalog_changes`, and the other
+Conflicts with DDL use the journal's check of dependencies: one proposal lists an ID in `catalog_changes`, and the other
 in `dependencies`. The ID is the table's OID for a plan, and otherwise a `check_id`.
 """
 

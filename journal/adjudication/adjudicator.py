@@ -24,7 +24,8 @@ allows.
 accesses to its relations after its snapshot, and transactions with older snapshots that access those relations conflict
 with it. A relation is the 4-byte prefix of a key and is stored in the same dictionaries as the keys, which are always
 longer. For system relations, a bulk transaction lists individual keys instead (`Fragment.relations`). Otherwise, two
-transactions that each create and fill a table would conflict on the catalog.
+transactions that each create and fill a table would conflict on the catalog. Any proposal can also lock a relation, as
+LOCK TABLE does. That fails later commits with older snapshots; to conflict with earlier ones, it needs a range too.
 
 **SERIALIZABLE** adds the keys and ranges that were read: any later write to them is a conflict (backward validation).
 
@@ -239,9 +240,11 @@ class Adjudicator:
                 for _, _, kind in writes:
                     if kind not in _WRITE_KINDS:
                         return _UNKNOWN_KIND
-                for _, kind in locks:
+                for key, kind in locks:
                     if kind not in _LOCK_KINDS:
                         return _UNKNOWN_KIND
+                    if len(key) == RELATION_BYTES:
+                        self._rare_ts = commit_ts
                 recent.add(position, commit_ts, proposal.txid, writes, locks)
         except (IndexError, TypeError):
             return _UNKNOWN_KIND
@@ -603,6 +606,7 @@ class Adjudicator:
         self, proposal: Proposal, position: int, commit_ts: int, staged: StagedFragments | None, is_bulk: bool
     ) -> None:
         txid = proposal.txid
+        self._note_relation_locks(proposal.locks, commit_ts)
         if is_bulk:
             relations = self.bulk_relations(proposal, staged)
             self._recent.add_large(position, _touched(commit_ts, txid, (), relations))
@@ -626,7 +630,13 @@ class Adjudicator:
                 self._large.append(_Large(commit_ts, staged.keys))
                 self._rare_ts = commit_ts
 
+    def _note_relation_locks(self, locks: Iterable[Lock], commit_ts: int) -> None:
+        if any(len(key) == RELATION_BYTES for key, _ in locks):
+            self._rare_ts = max(self._rare_ts, commit_ts)
+
     def _remember_event(self, event: Event) -> None:
+        if event.locks:
+            self._note_relation_locks(event.locks, event.commit_ts)
         if event.bulk:
             self._recent.add_large(event.position, _touched(event.commit_ts, event.txid, (), event.relations))
             self._rare_ts = max(self._rare_ts, event.commit_ts)

@@ -18,6 +18,7 @@ from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, Adjudicator, Stag
 from journal.adjudication.conflict_keys import STRENGTH
 from journal.event import (
     FIRST_TABLE,
+    RELATION_BYTES,
     Fragment,
     Lock,
     Outcome,
@@ -138,6 +139,7 @@ class LargeTransaction:
         self._bytes_max = bytes_max
         self._bulk_keys_max = bulk_keys_max
         self._keys_count = 0
+        self._relation_locks: list[Lock] = []  # The adjudicator looks for these only in the proposal.
         self._system: list[Lock] = []  # keys written or locked in system relations
         self._system_bytes = 0
         self._bytes = 0
@@ -166,7 +168,8 @@ class LargeTransaction:
 
         Return False once the transaction can no longer commit.
         """
-        pending = locks or []
+        pending = [lock for lock in locks or () if len(lock[0]) != RELATION_BYTES]
+        self._relation_locks += [lock for lock in locks or () if len(lock[0]) == RELATION_BYTES]
         if isinstance(writes, PackedWrites):
             if len(writes.packed) <= self._replica.entry_bytes_max:
                 if self._refused is None:
@@ -188,14 +191,15 @@ class LargeTransaction:
     async def commit(self, header: Proposal) -> Verdict:
         """Submit the final proposal and return its verdict, which covers all fragments sent."""
         room = self._replica.entry_bytes_max - _HEADER_GROWTH_BYTES_MAX
+        header = self._with_relation_locks(header)
         # A lock in the proposal of a bulk transaction would cover its whole relation, even a system relation.
         is_bulk = self._keys_count + len(header.writes) + len(header.locks) > self._bulk_keys_max
         if (is_bulk and any(key < FIRST_TABLE for key, _ in header.locks)) or len(encode_proposal(header)) > room:
-            locks, header = header.locks, msgspec.structs.replace(header, locks=[])
+            await self.add([], header.locks)
+            header = self._with_relation_locks(msgspec.structs.replace(header, locks=[]))
             if len(encode_proposal(header)) > room:
                 reason = "the transaction's read set and dependencies do not fit into one journal entry"
                 self._refuse(Verdict(Outcome.TOO_LARGE, reason=reason))
-            await self.add([], locks)
         if self._system and is_bulk and self._refused is None:
             await self._send(PackedWrites(encode_writes([]), 0, 0, self._system), [], is_last=True)
         await self._until_staged()
@@ -210,6 +214,10 @@ class LargeTransaction:
         # committed in the meantime.
         header = msgspec.structs.replace(header, snapshot=await self._replica.renewed(header))
         return await self._replica.submit(header)
+
+    def _with_relation_locks(self, header: Proposal) -> Proposal:
+        locks, self._relation_locks = header.locks + self._relation_locks, []
+        return msgspec.structs.replace(header, locks=locks)
 
     @property
     def is_lost(self) -> bool:

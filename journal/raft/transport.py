@@ -50,7 +50,7 @@ from journal.raft.messages import History, SideMessage, decode_message, encode_m
 
 logger = logging.getLogger(__name__)
 
-PROTOCOL_VERSION = 5
+PROTOCOL_VERSION = 6
 """Nodes with different versions refuse each other, because they could reach different verdicts."""
 CHANNEL = "channel"
 """The purpose of a connection from a node that is not a member (`journal.remote.channel`)."""

@@ -567,7 +567,7 @@ class Sequence(Record, frozen=True, kw_only=True, tag="sequence"):
 
     Attributes:
         unlogged: As set by CREATE SEQUENCE or ALTER SEQUENCE, kept for display only.
-        generation: Changes with each RESTART, which therefore starts with a new, empty state row.
+        generation: A number that was never used before. DDL changes it to start with a new, empty state row.
         first: The value that the first nextval of this generation returns, or None for `start`. If `first_is_called` is
             set, this value is already used and nextval returns the following one.
     """

@@ -112,7 +112,10 @@ class FakeContext(Superuser):
     def last_sequence_value(self) -> int:
         return 1
 
-    def prepare_sequence_change(self, before: object, after: object) -> None:
+    def is_last_statement(self) -> bool:
+        return True
+
+    def prepare_sequence_change(self, before: object, after: object, *, restarts: bool) -> None:
         """Do nothing, because there are no concurrent transactions."""
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:

@@ -3,7 +3,7 @@
 In this region, the modes conflict with each other, with DDL and with writers (`frontend.transaction.lock_modes`).
 Readers take no locks, and see previously committed data. From SHARE UPDATE EXCLUSIVE on, requests also queue like
 advisory locks (`frontend.session.state.advisory_locks`), so that they wait for each other in all regions. Writers and
-DDL in other regions cannot be blocked, and make this transaction fail (`frontend.transaction.schema_checks`).
+DDL in other regions cannot be blocked, so the second to commit fails (`frontend.transaction.schema_checks`).
 """
 
 from __future__ import annotations

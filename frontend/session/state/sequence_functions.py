@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from frontend.access.privileges import denied
 from frontend.errors import SqlError
-from frontend.sql.ddl.sequence_allocator import refuse_rewinding
 from frontend.transaction.locks import KEY_SHARE, UPDATE, LockConflict, MustRetry
 from journal.event import LockStrength
 from storage.catalog.objects import Sequence as SequenceRecord
@@ -91,7 +90,10 @@ class SessionSequenceFunctions:
                 tasks.run_here(wait(LockConflict(sequence_oid, KEY_SHARE)))
         return self.sequence_catalog(sequence_oid)
 
-    def prepare_sequence_change(self, before: SequenceRecord, after: SequenceRecord) -> None:
+    def is_last_statement(self) -> bool:
+        return self._block.statement.is_alone
+
+    def prepare_sequence_change(self, before: SequenceRecord, after: SequenceRecord, *, restarts: bool) -> None:
         sequences, transaction = self._context.sequences, self._block.current()
         committed = self._block.snapshot_catalog.objects.get(before.oid)
         is_visible = isinstance(committed, SequenceRecord) and committed.generation == before.generation
@@ -102,7 +104,7 @@ class SessionSequenceFunctions:
             assert transaction.lock_manager is not None
             transaction.lock_manager.require(before.oid, transaction, UPDATE)
             transaction.lock_manager.confirm(transaction)
-        if (key := sequences.prepare_change(committed, after)) is not None:
+        if (key := sequences.prepare_change(committed, after, restarts=restarts)) is not None:
             transaction.lock(key, LockStrength.KEY_SHARE)
 
     def sequence_catalog(self, sequence_oid: int) -> Catalog:
@@ -114,9 +116,6 @@ class SessionSequenceFunctions:
         block = self._block
         transaction = block.transaction
         if block.draft is not None and transaction is not None and sequence_oid in transaction.catalog_changes:
-            refuse_rewinding(
-                block.newest.catalog.objects.get(sequence_oid), block.draft.catalog.objects.get(sequence_oid)
-            )
             return block.draft.catalog
         return block.newest.catalog if block.temporary is None else block.newest_catalog
 

@@ -16,6 +16,7 @@ from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, BLOCKS_WRITERS, CO
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import SchemaChecks, TableLock, row_range
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
+from journal.event import RELATION_BYTES, LockStrength
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import CatalogObject, Table, View, is_temporary
 from storage.catalog.partitions import with_descendants
@@ -106,9 +107,13 @@ def not_available(name: str) -> SqlError:
 
 
 def announce_locks(transaction: Transaction) -> None:
-    """Make the commit of a transaction that writes show which tables it has closed to writers with LOCK TABLE."""
+    """Make the commit of a transaction that writes show which tables it has closed to writers with LOCK TABLE.
+
+    The lock on the relation fails the writers that could not be blocked. The other is for `has_missed_lock_holder`.
+    """
     for lock in transaction.schema_checks.locks if transaction.schema_checks else ():
         if lock.storage and not lock.is_ddl:
+            transaction.buffer.lock(lock.storage.to_bytes(RELATION_BYTES), int(LockStrength.SHARE))
             transaction.buffer.lock(_lock_key(lock.oid), KEY_SHARE)
 
 

@@ -19,9 +19,10 @@ row before it issues a value (a lookup among recently written versions), so a se
 requested value next. But a step forward on one node can be a step back behind another's block, so the row then keeps
 its last value.
 
-**ALTER SEQUENCE** is transactional. RESTART begins a new generation and therefore a new row. If only options change,
-the sequence continues in the same row. Both first invalidate all blocks, so every nextval needs a reservation. That is
-where it waits for the ALTER's lock. If it cannot wait, its reservation makes the ALTER conflict (`usage_key`).
+**ALTER SEQUENCE** is transactional. It begins a new generation and therefore a new row, so that ROLLBACK also undoes
+later calls of nextval and setval. It first invalidates all blocks, so every nextval needs a reservation. That is where
+it waits for the ALTER's lock. If it cannot wait, its reservation makes the ALTER conflict (`usage_key`). An ALTER that
+is a transaction of its own and has no RESTART keeps the row, and conflicts only if it narrows the bounds.
 
 **Forked workers** ask the session in the main process for a run of values at a time, and return the values they do not
 use.
@@ -34,7 +35,7 @@ from __future__ import annotations
 import struct
 import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
@@ -133,7 +134,7 @@ _decode = msgspec.msgpack.Decoder(StoredPosition).decode
 
 
 def state_key(oid: int, generation: int) -> bytes:
-    """Return the key of the row that records a sequence's last reserved value. RESTART changes `generation`."""
+    """Return the key of the row that records a sequence's last reserved value."""
     return _PREFIX + _KEY.pack(oid, generation)
 
 
@@ -197,7 +198,7 @@ class SuspendableTask(Protocol):
 
 
 class SequenceState:
-    """This node's state for one generation of a sequence. RESTART begins a new generation.
+    """This node's state for one generation of a sequence.
 
     Nodes reserve blocks of values by overwriting the sequence's state row. This node's *run* consists of the newest
     values that it has reserved without an intervening reservation by another node or a setval. While the state row is
@@ -559,19 +560,6 @@ def changes_values(before: Sequence, after: Sequence) -> bool:
     return (before.generation, _options(before)) != (after.generation, _options(after))
 
 
-def refuse_rewinding(committed: object, draft: object) -> None:
-    """Raise 0A000 if uncommitted options could move a sequence backwards, which ROLLBACK would not undo."""
-    if (
-        isinstance(committed, Sequence)
-        and isinstance(draft, Sequence)
-        and committed.generation == draft.generation
-        and _options(committed) != _options(draft)
-        and (draft.cycle or committed.increment * draft.increment < 0)
-    ):
-        message = f'cannot use sequence "{draft.name}" in the transaction that has changed its direction or its cycle'
-        raise SqlError("0A000", message, hint="Commit the ALTER SEQUENCE first, or add RESTART to it.")
-
-
 def _end_reached(definition: Sequence) -> SqlError:
     """Build error 2200H for a sequence that has reached its bound."""
     bound = f'maximum value of sequence "{definition.name}" ({definition.maximum})'
@@ -801,10 +789,21 @@ class SessionSequences:
         try:
             run = self.state(_definition(oid, catalog)).next_run(count, None)
         except _NoValues:
-            run = self.state(_definition(oid, self.lock(oid, catalog))).next_run(count, self._task)
+            for definition in self._generations(oid, catalog):
+                run = self.state(definition).next_run(count, self._task)
         self._values[oid] = run.first + (run.length - 1) * run.increment
         self._last = oid
         return run
+
+    def _generations(self, oid: int, catalog: Catalog) -> Iterator[Sequence]:
+        """Lock a sequence and yield it. Repeat that if DDL has replaced its row while the caller was writing it."""
+        generation = None
+        while True:
+            definition = _definition(oid, self.lock(oid, catalog) if self.is_shared(oid) else catalog)
+            if definition.generation == generation:
+                return
+            generation = definition.generation
+            yield definition
 
     def used(self, used: RunUsage, catalog: Catalog) -> None:
         """Record the last value that a forked worker issued from a `next_run`, and take back the unused values."""
@@ -840,16 +839,15 @@ class SessionSequences:
         """Perform setval(oid, value, is_called). Raise 22003 if the value is outside the sequence's bounds."""
         if self.drawn is not None:
             self._task.abandon_attempt()
-        definition = _definition(oid, catalog)
-        if self.is_shared(oid):
-            definition = _definition(oid, self.lock(oid, catalog))
-        if not definition.minimum <= value <= definition.maximum:
-            raise SqlError(
-                "22003",
-                f'setval: value {value} is out of bounds for sequence "{definition.name}" '
-                f"({definition.minimum}..{definition.maximum})",
-            )
-        self._wait_for(partial(self.state(definition).set_value, value, is_called, oid in self._values))
+        _definition(oid, catalog)  # Other kinds of relation must not be locked.
+        for definition in self._generations(oid, catalog):
+            if not definition.minimum <= value <= definition.maximum:
+                raise SqlError(
+                    "22003",
+                    f'setval: value {value} is out of bounds for sequence "{definition.name}" '
+                    f"({definition.minimum}..{definition.maximum})",
+                )
+            self._wait_for(partial(self.state(definition).set_value, value, is_called, oid in self._values))
         if is_called:
             self._values[oid] = value
         return value
@@ -869,21 +867,20 @@ class SessionSequences:
         self._redrawn = oid, drawn
         return self._allocator.state(_definition(oid, catalog)).leave_block_before(drawn, value)
 
-    def prepare_change(self, committed: Sequence, changed: Sequence) -> bytes | None:
+    def prepare_change(self, committed: Sequence, changed: Sequence, *, restarts: bool) -> bytes | None:
         """Invalidate all blocks before DDL changes which values follow.
 
         Return the key to check at COMMIT, or None if values that others draw until then cannot contradict the change.
         """
         state, epoch = self._allocator.peek(committed), 0
         last, is_called, _ = state.position
-        restarts = changed.generation != committed.generation
         if not (restarts or changed.minimum <= last <= changed.maximum or state.is_exact or not is_called):
             self._recall(state)
         if state.has_row or not restarts:
             epoch = self._allocator.node.next_transaction_id()
             self._wait_for(partial(state.invalidate, epoch))
         is_narrower = changed.minimum > committed.minimum or changed.maximum < committed.maximum
-        return usage_key(committed, epoch) if restarts or is_narrower else None
+        return usage_key(committed, epoch) if changed.generation != committed.generation or is_narrower else None
 
     def _recall(self, state: SequenceState) -> None:
         """Ask the node with the newest block to give it back. If that node has crashed, the values count as used."""

@@ -293,6 +293,7 @@ SEQUENCE_CHANGES = {
     "ALTER TABLE drawn ALTER id RESTART 7": 7,
     "TRUNCATE drawn RESTART IDENTITY": 1,
 }
+CONTINUE = "ALTER SEQUENCE drawn_id_seq CACHE 2"
 DRAWN = "DROP TABLE IF EXISTS drawn; CREATE TABLE drawn (id int GENERATED ALWAYS AS IDENTITY)"
 DRAW = "SELECT nextval('drawn_id_seq')"
 
@@ -312,7 +313,7 @@ def test_nextval_waits_for_an_open_restart(each: list[Connection], change: str, 
             assert [waiting.result(), value(user, DRAW)] == [first, first + 1]
 
 
-@pytest.mark.parametrize("change", [*SEQUENCE_CHANGES, "ALTER SEQUENCE drawn_id_seq MAXVALUE 1000"])
+@pytest.mark.parametrize("change", [*SEQUENCE_CHANGES, "ALTER SEQUENCE drawn_id_seq MAXVALUE 1000", CONTINUE])
 def test_an_optimistic_change_conflicts_only_with_the_draws_of_others(each: list[Connection], change: str) -> None:
     changer, other = each[:2]
     for earlier, later in itertools.product([None, changer, other], repeat=2):
@@ -323,6 +324,31 @@ def test_an_optimistic_change_conflicts_only_with_the_draws_of_others(each: list
                 one.execute(statement.encode())
         with pytest.raises(errors.SerializationFailure) if later is other else nullcontext():
             changer.execute("COMMIT")
+
+
+def test_a_change_outside_a_block_succeeds_beside_draws_that_it_cannot_block(each: list[Connection]) -> None:
+    each[0].execute(DRAWN)
+    each[1].execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    with ThreadPoolExecutor() as threads:
+        drawer = threads.submit(lambda: {value(each[1], DRAW) for _ in range(300)})
+        for increment in range(2, 12):
+            each[0].execute(f"ALTER SEQUENCE drawn_id_seq INCREMENT {increment}".encode())
+    each[1].execute("COMMIT")
+    assert len(drawer.result()) == 300
+
+
+def test_no_value_repeats_while_a_sequence_is_altered(each: list[Connection]) -> None:
+    def draw(one: Connection, level: str) -> list[int]:
+        one.execute(f"SET default_transaction_isolation = '{level}'".encode())
+        return [value(one, f"{DRAW} FROM pg_sleep(0.002)") for _ in range(300)]
+
+    each[0].execute(DRAWN)
+    with ThreadPoolExecutor() as threads:
+        drawers = [threads.submit(draw, each[1], "repeatable read"), threads.submit(draw, each[2], "read committed")]
+        while not all(drawer.done() for drawer in drawers):
+            with suppress(errors.SerializationFailure), each[0].transaction():
+                each[0].execute(CONTINUE)
+    assert len({*drawers[0].result(), *drawers[1].result()}) == 600
 
 
 @pytest.mark.parametrize("command", ["branch", pytest.param("restore", marks=soak)])

@@ -8,8 +8,9 @@ REPEATABLE READ stands in for another region where that makes no difference. Wai
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
+from itertools import product
 from typing import Any
 
 import psycopg
@@ -324,3 +325,41 @@ def test_ddl_that_keeps_the_values_of_a_sequence_does_not_block_its_use(
         session.execute(f"BEGIN; SET LOCAL lock_timeout = '5s'; {sql}")
     for session in reversed(sessions):
         session.execute("COMMIT")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "INSERT INTO loose SELECT count(*) FROM loose",
+        "INSERT INTO p SELECT generate_series(10, 30000)",
+        "INSERT INTO p VALUES (7); SAVEPOINT s; INSERT INTO p VALUES (8); ROLLBACK TO s",
+        "CREATE FUNCTION f() RETURNS int RETURN 1",
+    ],
+)
+@pytest.mark.parametrize("mode", ["SHARE UPDATE EXCLUSIVE", "SHARE", "ACCESS EXCLUSIVE"])
+@pytest.mark.parametrize("target", ["loose", "whole"])
+def test_a_writer_that_lock_table_could_not_block_fails(
+    sessions: Sessions, change: str, mode: str, target: str
+) -> None:
+    holder, writer = sessions
+    writer.execute(f"{RR}; INSERT INTO {target} SELECT count(*) + 1 FROM loose")
+    holder.execute(f"BEGIN; LOCK loose IN {mode} MODE; {change}; COMMIT")
+    conflicts = target == "loose" and mode != "SHARE UPDATE EXCLUSIVE"
+    with pytest.raises(errors.SerializationFailure) if conflicts else nullcontext():
+        writer.execute("COMMIT")
+
+
+@pytest.mark.parametrize("option", ["AS int", "CACHE 1", "START 2", "INCREMENT -1", "MAXVALUE 5 CYCLE", "OWNED BY t.a"])
+def test_rollback_undoes_the_use_of_an_altered_sequence(sessions: Sessions, oracle: Oracle, option: str) -> None:
+    def following(session: Connection, before: str, use: str, end: str) -> Any:
+        session.execute(f"DROP SEQUENCE s; CREATE SEQUENCE s; SELECT {before}")
+        session.execute(f"BEGIN; SAVEPOINT a; ALTER SEQUENCE s {option}; SAVEPOINT b; SELECT {use}; {end}; COMMIT")
+        return session.execute("SELECT last_value, is_called, nextval('s') FROM s").fetchall()
+
+    with _connect(oracle.dsn) as (postgresql, _):
+        for case in product(
+            ["setval('s', 4), nextval('s')", "setval('s', 5, false)"],
+            ["1", "nextval('s')", "setval('s', 2)"],
+            ["", "ROLLBACK", "ROLLBACK TO a", "ROLLBACK TO b"],
+        ):
+            assert following(sessions[0], *case) == following(postgresql, *case), case

@@ -109,6 +109,19 @@ def test_conflict_table(earlier: str, later: str, bulk: str) -> None:
         assert verdict == Verdict(Outcome.COMMITTED, 2, 200)
 
 
+@pytest.mark.parametrize("later", TOUCHES)
+@pytest.mark.parametrize("padding", [0, generations.FEW_KEYS])
+def test_a_lock_on_a_relation_covers_its_keys_also_after_a_restart(later: str, padding: int) -> None:
+    holder = touch(1, 0, ("for share", REL), *[("insert", OTHER + b"\0\1%d" % each) for each in range(padding)])
+    running, restarted = Adjudicator(), Adjudicator()
+    assert running.judge(holder, 100).committed
+    restarted.restore([Event(1, 100, 1, holder.provenance, [], holder.locks, 0, False, [], False, holder.writes)])
+    for adjudicator in (running, restarted):
+        assert adjudicator.judge(touch(2, 0, (later, OTHER + b"\0\1a")), 200).committed
+        verdict = adjudicator.judge(touch(3, 0, (later, KEY)), 300)
+        assert verdict.committed == ((CLASS[later], "for share") not in CONFLICTS)
+
+
 def test_a_snapshot_that_saw_the_winner_does_not_conflict() -> None:
     adjudicator = Adjudicator()
     assert adjudicator.judge(touch(1, 0, ("insert", KEY)), 100).committed

@@ -1,7 +1,7 @@
 """CREATE SEQUENCE and ALTER SEQUENCE, and the sequences of serial and identity columns.
 
 A sequence's definition is a catalog record. Its state is a separate row, which `sequence_allocator.py` writes outside
-of transactions. ALTER SEQUENCE and RESTART IDENTITY are transactional. A restart assigns a new `generation`, whose
+of transactions. ALTER SEQUENCE and RESTART IDENTITY are transactional. They assign a new `generation`, whose
 state row does not exist yet and is therefore unaffected by values that other sessions take from the old generation in
 the meantime. A new sequence also gets a new generation, because a rolled-back sequence may have had the same OID.
 """
@@ -191,7 +191,7 @@ def owned_sequence(
 
 
 def new_generation(environment: DdlEnvironment) -> int:
-    """Return a new generation number, which gives a restarted sequence a fresh row for its stored state.
+    """Return a new generation number, which gives a sequence a fresh row for its stored state.
 
     The number has never been used, even by a transaction that rolled back, because that generation's row would still
     exist.
@@ -204,7 +204,7 @@ def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
     changed = msgspec.structs.replace(
         sequence, generation=new_generation(environment), first=sequence.start, first_is_called=False
     )
-    environment.context.sequence_functions.prepare_sequence_change(sequence, changed)
+    environment.context.sequence_functions.prepare_sequence_change(sequence, changed, restarts=True)
     return changed
 
 
@@ -240,23 +240,21 @@ def alter_sequence(environment: DdlEnvironment, node: ast.AlterSequence) -> str:
 
 
 def altered(environment: DdlEnvironment, sequence: Sequence, options: Items[ast.SequenceOption]) -> Sequence:
-    """Return the sequence record with the options applied.
-
-    RESTART assigns a new generation number, which resets the stored state. Otherwise the sequence continues from its
-    current position.
-    """
+    """Return the sequence record with the options applied. Without RESTART, it continues from its position."""
     changed = _with_options(environment, sequence, options, new=False)
-    if any(option.name == "restart" for option in options):
+    given, functions = {option.name for option in options}, environment.context.sequence_functions
+    if given <= {"owned by"}:
+        return changed
+    restarts = "restart" in given
+    if restarts or not functions.is_last_statement():
         changed = msgspec.structs.replace(changed, generation=new_generation(environment))
     if changes_values(sequence, changed):
-        environment.context.sequence_functions.prepare_sequence_change(sequence, changed)
-    if changed.generation != sequence.generation:
+        functions.prepare_sequence_change(sequence, changed, restarts=restarts)
+    if restarts:
         return changed
-    last = environment.context.system.sequence_last_value(sequence)
-    if last is None:
-        return msgspec.structs.replace(changed, first=sequence.start if sequence.first is None else sequence.first)
+    last, is_called = environment.context.system.sequence_position(sequence)
     _check_within("RESTART", last, changed.minimum, changed.maximum)
-    return changed
+    return msgspec.structs.replace(changed, first=last, first_is_called=is_called)
 
 
 def is_identity(environment: DdlEnvironment, sequence: Sequence) -> bool:
