@@ -270,6 +270,8 @@ def require_alone(client: Client, statement: ast.Statement) -> str:
             name = "CREATE INDEX CONCURRENTLY"
         case ast.Drop(concurrently=True):
             name = "DROP INDEX CONCURRENTLY"
+        case ast.AlterTable(actions=[ast.AlterTableAction(kind="detach partition", value="concurrently")]):
+            name = "ALTER TABLE ... DETACH CONCURRENTLY"
         case ast.Reindex(concurrently=True):
             name = "REINDEX CONCURRENTLY"
         case ast.Reindex(relation=None, kind=kind):

@@ -477,18 +477,19 @@ def implies_index_predicate(
     shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], shares: SelectivityEstimator
 ) -> bool:
     """Check whether the conditions imply the predicate of a partial index."""
-    return not shape.predicate or all(_is_implied(part, conditions, own, shares.probes) for part in shape.predicate)
+    return not shape.predicate or all(is_implied(part, conditions, own, shares.probes) for part in shape.predicate)
 
 
-def _is_implied(
+def is_implied(
     part: logical.Expression, conditions: Sequence[logical.Expression], own: frozenset[int], probes: Probes
 ) -> bool:
+    """Check whether `part` is TRUE whenever the conditions on the columns `own` are."""
     if part in conditions:
         return True
     if not ENABLED.implied_predicates:
         return False
     if isinstance(part, logical.BooleanOperation):
-        implied = [_is_implied(item, conditions, own, probes) for item in part.arguments]
+        implied = [is_implied(item, conditions, own, probes) for item in part.arguments]
         return any(implied) if part.operator == "or" else all(implied)
     if isinstance(part, logical.NullTest) and part.negated and not part.row:
         matches = [_match(condition, stripped(part.operand), own) for condition in conditions]

@@ -103,7 +103,7 @@ def bound_definition(context: Context, oid: int) -> str | None:
 
 @scalar("pg_get_partition_constraintdef(oid)", context=True)
 def pg_get_partition_constraintdef(context: Context, oid: int) -> str | None:
-    """Return the condition that a partition's rows satisfy. It is for display: rows are tested by routing them."""
+    """Return the condition that a partition's rows satisfy. Rows are not tested with it, but by routing them."""
     table = context.catalog.objects.get(oid)
     conditions: list[str] = []
     while isinstance(table, Table) and table.parent:
@@ -158,11 +158,11 @@ class _Conditions:
         array = ", ".join([_constant(self._context, part, value, is_typed=True) for value in present])
         tests = (
             [f"({self._operand(0)} = ANY (ARRAY[{array}]))"]
-            if len(present) > 1
+            if len(present) > 1 and not object_ddl.type_text(self._context, part.type, -1).endswith("[]")
             else [self._compared(0, "=", each) for each in present]
         )
         if len(present) == len(values):
-            return [f"({name} IS NOT NULL)", *tests]
+            return [f"({name} IS NOT NULL)", _joined("OR", tests)]
         return [_joined("OR", [f"({name} IS NULL)", *tests])]
 
     def _range(self, bound: Partition) -> list[str]:

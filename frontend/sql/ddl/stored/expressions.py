@@ -147,7 +147,8 @@ def _bind(
     )
 
 
-def _bind_stored(environment: DdlEnvironment, text: str, table: Table, target: Column | None = None) -> BoundExpression:
+def bind_stored(environment: DdlEnvironment, text: str, table: Table, target: Column | None = None) -> BoundExpression:
+    """Bind the stored text of an expression over a table row."""
     return _bind(environment, stored(environment, text), "USING", table=table, target=target, search_path=STORED_PATH)
 
 
@@ -258,7 +259,7 @@ def bind_using(
 
 def columns_of_text(environment: DdlEnvironment, text: str, table: Table) -> set[int]:
     """Return the attribute numbers of the table columns that a stored expression reads."""
-    return set(_bind_stored(environment, text, table).columns_used)
+    return set(bind_stored(environment, text, table).columns_used)
 
 
 def volatility_of_text(environment: DdlEnvironment, text: str, column: Column) -> str:
@@ -276,7 +277,7 @@ def row_function(
         targets: The columns that the values are assigned to, if the values must be cast to the column types.
     """
     bound = [
-        _bind_stored(environment, text, table, None if targets is None else targets[place])
+        bind_stored(environment, text, table, None if targets is None else targets[place])
         for place, text in enumerate(texts)
     ]
     check_functions(environment.context, {oid for one in bound for oid in one.functions})
@@ -285,12 +286,12 @@ def row_function(
 
 def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) -> bool:
     """Check whether the value of a stored expression depends only on the table's row."""
-    return _volatility(_bind_stored(environment, text, table).expression) == "i"
+    return _volatility(bind_stored(environment, text, table).expression) == "i"
 
 
 def calls_function(environment: DdlEnvironment, text: str, table: Table) -> bool:
     """Check whether a stored expression calls any function other than that of a built-in operator or cast."""
-    bound = _bind_stored(environment, text, table)
+    bound = bind_stored(environment, text, table)
     called = {item.proc_oid for item in walk(bound.expression) if isinstance(item, logical.Call)}
     return not called <= {each.function for each in all_operators()} or may_call_routine(
         environment.draft.catalog, text

@@ -22,7 +22,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.lock_levels import FOREIGN_KEY_LEVEL
 from frontend.sql.ddl.routines import triggers
-from frontend.sql.ddl.table_parts import inherited, partition_keys, table_rewrite
+from frontend.sql.ddl.table_parts import bound_checks, inherited, partition_keys, table_rewrite
 from frontend.sql.ddl.table_parts.columns import DefinedColumn, define_column
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.parser import ast
@@ -205,6 +205,9 @@ def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
         names.require_no_pending(environment, table, "ALTER TABLE")
         draft.hold(table)
     yield from _require_unreferenced(environment, parent, child)
+    if action.value == "concurrently":
+        yield from bound_checks.add_bound_check(environment, child)
+        child = draft.catalog.table(child.oid)
     draft.put(
         replace(parent, partitions=tuple([each for each in parent.partitions if each.table != child.oid])),
         replace(child, parent=0, constraints=tuple([replace(each, parent=0) for each in child.constraints])),
