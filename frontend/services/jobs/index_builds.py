@@ -191,6 +191,7 @@ class IndexBuilds:
         self._locks = locks
         self._identifiers = identifiers
         self._usage = usage
+        self.awaited: dict[int, int] = {}  # process ID of a session → OID of the index that it builds CONCURRENTLY
         self._works: dict[int, _Work] = {}  # by index OID
         # by index OID: (commit timestamp of the job row, monotonic time when first seen)
         self._seen: dict[int, tuple[int, float]] = {}

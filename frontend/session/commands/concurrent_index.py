@@ -1,7 +1,7 @@
 """CREATE INDEX CONCURRENTLY and REINDEX CONCURRENTLY: start an index build that allows writes, and wait for it.
 
     DDL ──COMMIT──▶ job ──▶ wait until it ends ──▶ CommandComplete, or the job's error
-                     └ cancel, statement_timeout ──▶ the job is canceled too; the index remains, marked invalid
+                     └ cancel, terminate, timeout ──▶ the job is canceled too; the index remains, marked invalid
 
 The node runs the build (`frontend.services.jobs.index_builds`), so it continues after a disconnect or a crash.
 
@@ -158,12 +158,16 @@ def _nothing() -> None:
 
 
 def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
+    awaited = client.services.index_builds.awaited
+    awaited[process_id := client.connection.startup.process_id] = job.index
     try:
         yield from wait_for(client, lambda: job)
     except SqlError as error:
         if error.sqlstate == "57014":
             client.services.index_builds.cancel(job.index)
         raise
+    finally:
+        awaited.pop(process_id, None)
 
 
 def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float, None, None]:

@@ -108,6 +108,8 @@ def _signal_here(services: Services, request: _SignalRequest) -> int:
         if request.name == "cancel":
             target.cancel()
         else:
+            if (index := services.index_builds.awaited.get(process_id)) is not None:
+                services.index_builds.cancel(index)
             target.terminate(admin_shutdown())
     return role
 

@@ -236,6 +236,17 @@ def test_cancel_leaves_an_invalid_index(node: Server) -> None:
         assert kept.fetchall() == [(False, False)]
 
 
+def test_terminating_the_session_stops_its_build(node: Server) -> None:
+    with ThreadPoolExecutor(1) as pool, node.connect() as client, node.connect() as other:
+        process_id = client.info.backend_pid
+        building = start_build(pool, client, other, "big_terminated")
+        other.execute(f"select pg_terminate_backend({process_id})")
+        assert isinstance(building.exception(), errors.AdminShutdown)
+        job = value(other, "select job_id from sys.jobs where object_name = 'public.big_terminated'")
+        other.execute(f"call sys.wait_for_job('{job}')")
+        assert is_valid(other, "big_terminated") is False
+
+
 def test_build_waits_for_an_open_writer(node: Server) -> None:
     """The DDL waits for the open transaction, while other sessions continue to write."""
     with ThreadPoolExecutor(1) as pool, node.connect() as idle, node.connect() as client, node.connect() as other:
