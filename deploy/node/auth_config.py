@@ -9,6 +9,7 @@ configuration.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable, Sequence
 from datetime import datetime
@@ -26,6 +27,8 @@ from frontend.settings.settings import TOKENS_VALID_FROM
 from frontend.wire.auth.admission import ALWAYS_IAM, ALWAYS_SCRAM, LOOPBACK_TRUST, AuthConfig, IamVerifier
 from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
 from storage.view import StorageView
+
+log = logging.getLogger(__name__)
 
 Entry = TypeVar("Entry", AccessRule, NameMapping)
 
@@ -96,11 +99,17 @@ def load_access(config: Config) -> AuthConfig:
         )
         if needs and not getattr(config.access, needs):
             raise ConfigError(f"hba_file {config.access.hba_file}: line {rule.line} needs the setting {needs}")
+        if rule.method == "peer" and config.access.hba_file:
+            log.warning(
+                "hba_file line %d: unlike in PostgreSQL, peer admits root and the node's OS user as any role", rule.line
+            )
     mappings: Sequence[NameMapping] = ()
     if config.access.ident_file:
         mappings = _require_valid(f"ident_file {config.access.ident_file}", read_mappings(config.access))
     has_iam = any(rule.method == "iam" for rule in rules)
-    return AuthConfig(rules, mappings, _token_keys(config.access), _iam(config) if has_iam else None)
+    return AuthConfig(
+        rules, mappings, _token_keys(config.access), _iam(config) if has_iam else None, bool(config.access.hba_file)
+    )
 
 
 def read_rules(config: Config) -> list[AccessRule | FaultyLine]:

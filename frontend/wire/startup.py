@@ -424,6 +424,8 @@ class StartupHandler(asyncio.Protocol):
         admission = self._listener.admission
         admission.require_certificate(rule, startup.client_certificate, startup.user)
         if rule.method == "peer" and not admission.is_peer(rule, user_of(self._socket()), startup.user):
+            if admission.access.is_from_file:
+                raise SqlError("28000", f'Peer authentication failed for user "{startup.user}"', severity="FATAL")
             self._startup = replace(startup, authentication="scram-sha-256")
             self._offer_scram()
         elif rule.method in ("trust", "peer", "cert"):

@@ -31,6 +31,31 @@ def test_drop_owned_names_the_privileges_that_it_leaves(boreal: Server) -> None:
     assert _notices(boreal, script) == ['role "taker" keeps the privileges that role "giver" has granted for "t"']
 
 
+def test_drop_owned_says_that_it_revokes_more(boreal: Server) -> None:
+    script = """CREATE ROLE giver; CREATE ROLE taker; CREATE TABLE t (); GRANT USAGE ON SCHEMA warned TO giver;
+        GRANT SELECT ON t TO giver WITH GRANT OPTION; SET ROLE giver; GRANT SELECT ON t TO taker; RESET ROLE"""
+    assert _notices(boreal, f"{script}; DROP OWNED BY giver") == []
+    assert _notices(boreal, f"{script}; DROP OWNED BY taker") == [
+        'privileges that other grantors have granted for "t" were revoked too'
+    ]
+
+
+def test_empty_default_privileges_are_announced(boreal: Server) -> None:
+    script = "ALTER DEFAULT PRIVILEGES REVOKE ALL ON FUNCTIONS FROM PUBLIC"
+    assert _notices(boreal, script) == []
+    assert _notices(boreal, f"{script}, CURRENT_USER") == [
+        "no role will have privileges on a new function, not even its owner"
+    ]
+
+
+def test_a_barrier_view_says_that_it_hides_notices(boreal: Server) -> None:
+    script = """CREATE FUNCTION f() RETURNS bool RETURN true; CREATE VIEW plain WITH (security_barrier) AS SELECT 1;
+        CREATE VIEW v AS SELECT WHERE f(); ALTER VIEW v SET (security_barrier)"""
+    assert _notices(boreal, script) == [
+        'security barrier view "v" may hide the notices of its functions from other roles'
+    ]
+
+
 @pytest.mark.parametrize(
     "definition",
     [

@@ -153,12 +153,14 @@ class AuthConfig(NamedTuple):
         mappings: The user name maps that rules refer to.
         token_keys: The public keys that are accepted for token signatures.
         iam: The verifier of IAM tokens, if a rule has the method `iam`.
+        is_from_file: The rules are those of `hba_file`. Only built-in rules accept a password where `peer` fails.
     """
 
     rules: Sequence[AccessRule]
     mappings: Sequence[NameMapping] = ()
     token_keys: Sequence[Ed25519PublicKey] = ()
     iam: IamVerifier | None = None
+    is_from_file: bool = False
 
     @classmethod
     def of(cls, text: str) -> AuthConfig:

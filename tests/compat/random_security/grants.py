@@ -78,15 +78,18 @@ def _run(session: Session, sql: str) -> tuple[set[str], str]:
     return set(session.values(_STATE)), ""
 
 
-def _is_intended(sql: str, seen: set[str], right: set[str], error: str) -> bool:
+def _is_intended(sql: str, seen: set[str], right: set[str], error: str, is_warned: bool) -> bool:
     """Check whether a difference is one that the compatibility page lists. `error` is PostgreSQL's."""
     if "DROP OWNED" in sql:
-        return error.startswith("permission denied for") or (seen < right and all("=" in each for each in right - seen))
+        revokes_more = seen < right and all("=" in each for each in right - seen)
+        return error.startswith("permission denied for") or (revokes_more and is_warned)
     return "REVOKE" in sql and 'permission denied for column "tableoid"' in error
 
 
 def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
     admin = pair.connect()
+    warnings: set[str | None] = set()
+    admin.boreal.connection.add_notice_handler(lambda notice: warnings.add(notice.sqlstate))
     # The roles disappear with the transaction, whatever has been granted to them.
     script = ["BEGIN", *[f"CREATE ROLE {role}" for role in _ROLES], "GRANT ALL ON SCHEMA public TO PUBLIC"]
     script += ["GRANT ge TO ga, gb WITH ADMIN OPTION", f"SET ROLE {rng.choice(_ROLES)}", _SCHEMA]
@@ -96,8 +99,9 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
     weights = rng.choice([(12, 1, 1), (1, 12, 1), (1, 1, 1)])
     for step, templates in enumerate(rng.choices([_MEMBERSHIPS, _PRIVILEGES, _OWNERS], weights, k=40)):
         sql = f"SET ROLE {rng.choice([*_ROLES, 'NONE', 'NONE'])}; {_statement(rng, rng.choice(templates), step)}"
+        warnings.clear()
         (seen, _), (right, error) = [_run(session, sql) for session in admin]
-        if seen != right and not _is_intended(sql, seen, right, error):
+        if seen != right and not _is_intended(sql, seen, right, error, "01000" in warnings):
             yield ";\n".join([*script, f"{sql} gives {sorted(seen - right)} instead of {sorted(right - seen)} {error}"])
             break
         if error or seen != right:

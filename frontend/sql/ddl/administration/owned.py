@@ -16,6 +16,7 @@ from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import default_privileges, role_grants
+from frontend.sql.ddl.grants.privileges import best_grantor
 from frontend.sql.ddl.kinds import change_member_owner
 from frontend.sql.parser import ast
 from storage.catalog.objects import (
@@ -111,9 +112,16 @@ def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnviro
         return Principal(catalog, role).held(access)
 
     def kept(acl: Acl, kind: AclKind, owner: int = item.owner) -> Acl:
+        usual, every = Access(kind, owner, acl), GRANTABLE_PRIVILEGES[kind]
+        for role in roles:  # PostgreSQL revokes as one grantor only.
+            by, _ = best_grantor(environment.context.principal, usual, every)
+            usual = usual._replace(acl=revoked(usual, by, role, every, False, True, held))
         for to, by, _ in acl:
             if by in roles or (to in roles and (may_act_as(by) or may_act_as(owner))):
-                acl = revoked(Access(kind, item.owner, acl), by, to, GRANTABLE_PRIVILEGES[kind], False, True, held)
+                acl = revoked(Access(kind, item.owner, acl), by, to, every, False, True, held)
+        if set(usual.acl) - set(acl):
+            message = f'privileges that other grantors have granted for "{item.name}" were revoked too'
+            environment.context.notice("01000", message, detail="PostgreSQL would keep them.", severity="WARNING")
         for to, by, _ in acl:
             if to in roles:
                 grantee, grantor = catalog.objects[to].name, catalog.objects[by].name

@@ -84,6 +84,10 @@ def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefault
                 environment, Access(acl_kind, role, default if before is None else before), action, grantees, chosen
             )
             _store(environment, DefaultAcl(role, schema, kind, acl))
+            if kind in "fT" and not schema and not acl:
+                message = f"no role will have privileges on a new {acl_kind}, not even its owner"
+                detail = "PostgreSQL ignores empty default privileges, and grants the usual ones to PUBLIC."
+                context.notice("01000", message, detail=detail, severity="WARNING")
     return "ALTER DEFAULT PRIVILEGES"
 
 

@@ -223,7 +223,7 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     every = GRANTABLE_PRIVILEGES[access.kind]
     wanted = all_codes(access.kind, is_grant=change.grant) if change.letters is None else change.letters
     visible = access if target.context is None else access._replace(acl=target.context.acl + access.acl)
-    grantor, held = _best_grantor(principal, visible, change.letters or ALL_PRIVILEGES[access.kind])
+    grantor, held = best_grantor(principal, visible, change.letters or ALL_PRIVILEGES[access.kind])
     held &= options(wanted)
     if not held and not (Principal(principal.catalog, grantor).held(visible) | target.more) & _with_options(every):
         raise denied(target.kind, target.name)
@@ -262,7 +262,7 @@ def _held_by(principal: Principal) -> Held:
     return lambda role, access: Principal(principal.catalog, role).held(access)
 
 
-def _best_grantor(principal: Principal, access: Access, letters: Collection[str]) -> tuple[int, frozenset[str]]:
+def best_grantor(principal: Principal, access: Access, letters: Collection[str]) -> tuple[int, frozenset[str]]:
     """Return (OID of the role to record as grantor, the grant options that this role holds)."""
     every = options(GRANTABLE_PRIVILEGES[access.kind])
     if principal.is_superuser:

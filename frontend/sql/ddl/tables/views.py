@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
+from frontend.builtin.lookup import may_call_routine
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
@@ -20,6 +21,7 @@ from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts.columns import derived_collation, require_usage
 from frontend.sql.parser import ast
+from frontend.sql.plan.required_privileges import has_option
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.collations import C_COLLATIONS, collation_names
@@ -96,6 +98,9 @@ def put_view(environment: DdlEnvironment, view: View, check_option: str) -> None
     """Store a view with this CHECK OPTION, or with none. Raise 0A000 if it cannot have one."""
     draft, context = environment.draft, environment.context
     draft.put(msgspec.structs.replace(view, check_option=check_option))
+    if has_option(view, "security_barrier") and may_call_routine(draft.catalog, view.query):
+        message = f'security barrier view "{view.name}" may hide the notices of its functions from other roles'
+        context.notice("00000", message, detail="They could show the rows that the view hides.")
     if check_option:
         binding = StatementBinding(draft.catalog, context.search_path, registry, context)
         binding.row_security = False

@@ -156,3 +156,16 @@ def served_connection(served: Served, user: str) -> psycopg.Connection[tuple[obj
         f"host=127.0.0.1 port={served.port} user={user} password=pass dbname=postgres gssencmode=disable "
         "sslmode=disable"
     )
+
+
+@pytest.mark.parametrize(("is_from_file", "error"), [(True, "Peer authentication failed"), (False, "password auth")])
+def test_only_a_built_in_peer_rule_asks_for_a_password(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_from_file: bool, error: str
+) -> None:
+    monkeypatch.setattr("frontend.wire.startup.user_of", lambda _: None)
+    gate = admission("local all all peer")
+    gate.access = gate.access._replace(is_from_file=is_from_file)
+    with Served(admission=gate) as served:
+        served.run(served.listener.start_unix(f"{tmp_path}/.s.PGSQL.5432"))
+        with pytest.raises(psycopg.OperationalError, match=error):
+            psycopg.connect(host=str(tmp_path), port=5432, user="postgres", password="wrong")
