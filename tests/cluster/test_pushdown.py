@@ -328,6 +328,10 @@ def test_row_security(gateway: Connection) -> None:
             plan = explained(gateway, sql.format(42))
             assert ("Storage Filter" in plan) == (policy == "tenant = 1")
             assert plan.replace("42", "43") == explained(gateway, sql.format(43))
+    gateway.execute("""RESET ROLE; ALTER POLICY own ON secret USING (tenant = current_setting('app.tenant')::int);
+        SET ROLE pushdown_tenant; SET LOCAL app.tenant = 1""")
+    assert value(gateway, "SELECT max(pin) FROM secret") == 9
+    assert explained(gateway, "SELECT max(pin) FROM secret").count("Storage") > 1  # the filter and the aggregate
     gateway.execute("ROLLBACK")
 
 

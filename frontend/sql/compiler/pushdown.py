@@ -31,7 +31,7 @@ from frontend.sql.executor.values import flattened
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.fixed_values import is_known_at_start
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.physical import AccessPath
+from frontend.sql.plan.physical import AccessPath, OneTimeFilter
 from frontend.sql.plan.stored_orders import STORED_ORDERS
 from storage.catalog.type_oids import form_of
 from storage.optimizations import ENABLED
@@ -360,7 +360,7 @@ def _chain(
     Return None if the plan or `expressions`, which are evaluated for its rows, have to see every row.
     """
     above: list[logical.Project | logical.Filter] = []
-    lowest = node
+    lowest = node.input if isinstance(node, OneTimeFilter) else node
     while isinstance(lowest, logical.Project | logical.Filter):
         if isinstance(lowest, logical.Filter) and isinstance(lowest.input, logical.Scan):
             break

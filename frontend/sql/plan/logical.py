@@ -558,10 +558,12 @@ class Concealed(Plan):
     """The input rows, which the security barrier `views` compute. See `frontend.sql.executor.concealment`.
 
     Conditions may move into this node, but no expression that can meet a hidden row may move out of it.
+    `has_fences` is set once `frontend.sql.planner.fences` has processed the input.
     """
 
     input: Plan
     views: tuple[View, ...] = field(compare=False)
+    has_fences: bool = False
 
 
 @plan_node

@@ -96,6 +96,8 @@ def may_fail_for_hidden_row(view: logical.Plan) -> bool:
     """Check whether a view passes stored values to anything that is not leakproof, other than in its select list."""
     while isinstance(view, logical.Project) and not walk.contains(view.expressions, walk.SUBQUERIES):
         view = view.input
+    if any(walk.references((item.count, item.offset)) for item in walk.find(view, logical.Limit)):
+        return True  # A negative count is an error.
     return any(
         is_routine(getattr(item, "proc_oid", 0))
         or (may_leak(item) and walk.contains(item, (logical.ColumnRef, logical.CaseValue, logical.Plan)))

@@ -12,11 +12,18 @@ from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import HashJoin, NestedLoop, OneTimeFilter
 from frontend.sql.plan.walk import conjunction
 from frontend.sql.planner.subqueries import split
+from frontend.types import oids
 
 
 def is_one_time(condition: logical.Expression) -> bool:
     """Check whether a condition has the same value for all rows."""
     return not walk.free_columns(condition) and not walk.is_volatile(condition)
+
+
+def evaluating(value: logical.Expression) -> logical.Expression:
+    """Return a condition that evaluates `value` and is always TRUE."""
+    tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
+    return logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
 
 
 def with_one_time_filters(plan: logical.Plan) -> logical.Plan:

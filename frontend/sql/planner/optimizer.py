@@ -48,6 +48,7 @@ from frontend.sql.planner.access_paths import (
     virtual_key,
     virtual_path,
 )
+from frontend.sql.planner.barrier_operands import with_operands_tested
 from frontend.sql.planner.cost import RECURSION, SMALL_ROWS
 from frontend.sql.planner.ctes import inline_limited_cte
 from frontend.sql.planner.joins import (
@@ -109,7 +110,9 @@ def plan(
     planner.learn(rewritten)
     if probes is not None:
         rewritten = match_index_expressions(rewritten, planner.index_expressions(), probes)
-    planner.hides_rows = hides_rows = any(item.security for item in walk.find(statement.plan, logical.Filter))
+    if hides_rows := any(item.security for item in walk.find(statement.plan, logical.Filter)):
+        rewritten = with_operands_tested(rewritten)
+        planner.hides_rows = planner.has_one_time_filter = True
     physical = planner.physical(rewritten)
     finished = with_one_time_filters(physical) if planner.has_one_time_filter and ENABLED.one_time_filters else physical
     if optimizations.check_plans:

@@ -33,6 +33,7 @@ from frontend.sql.planner.access_paths import filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
+from frontend.sql.planner.fences import fenced
 from frontend.sql.planner.late_columns import compute_late
 from frontend.sql.planner.leakproof import (
     is_leakproof,
@@ -43,6 +44,7 @@ from frontend.sql.planner.leakproof import (
     stable_operand,
 )
 from frontend.sql.planner.negations import push_down_not
+from frontend.sql.planner.one_time_filters import evaluating
 from frontend.sql.planner.subqueries import left_join_to_anti_join, split, subquery_to_join
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -465,6 +467,9 @@ def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -
     is_ordered = _tests_own_conditions_first(plan.input)
     if not is_ordered or has_subquery(plan.input):
         plan = replace(plan, input=compute_late(plan.input))
+    if isinstance(plan.input, logical.Concealed) and not plan.input.has_fences:
+        plan = replace(plan, input=replace(plan.input, input=fenced(push(plan.input.input, [])), has_fences=True))
+        is_ordered = is_ordered and _tests_own_conditions_first(plan.input)
     leaking = set() if is_ordered or not conditions else leaking_columns(plan.input)
     down, above = split(
         conditions, lambda item: _movable(item) and is_leakproof(item) and not references(item) & leaking
@@ -473,8 +478,7 @@ def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -
         if not references(condition) & leaking and (value := stable_operand(condition)) is not None:
             # The value is evaluated before any row is read, so its error reveals nothing. It can still fail later, if a
             # setting changes, and so must not be evaluated again for a hidden row.
-            tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
-            above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
+            above[above.index(condition)] = evaluating(value)
             (down if is_ordered else above).append(condition)
     if isinstance(plan.input, logical.Scan | logical.PartitionedScan):
         both = conjunction([*conjuncts(plan.condition), *down])
