@@ -125,6 +125,7 @@ class RoutedConstraints:
             with _acting_as(context, self._role):
                 source = self._writer.leaf_for(old, context)
             if source is not leaf:
+                self._check_move(context, source.target.table)
                 return self._moved(source, leaf, key, old, new)
         links = self._links.get(leaf)
         if links is None:
@@ -134,6 +135,25 @@ class RoutedConstraints:
             )
             self._links[leaf] = links
         return [(links, key, None if old is None else leaf.own(old), None if new is None else leaf.own(new))]
+
+    def _check_move(self, context: Context, source: Table) -> None:
+        """Raise 0A000 if a foreign key references a level between the statement's table and the leaf `source`.
+
+        Such a key would take the move for a deletion, and run its ON DELETE action.
+        """
+        root = self._writer.table
+        for ancestor in ancestors(context.catalog, source):
+            if ancestor.oid == root.oid:
+                return
+            if ancestor.referenced_by:
+                raise SqlError(
+                    "0A000",
+                    "cannot move tuple across partitions when a non-root ancestor of the source partition is directly "
+                    "referenced in a foreign key",
+                    detail=f'A foreign key points to ancestor "{ancestor.name}" but not the root ancestor '
+                    f'"{root.name}".',
+                    hint=f'Consider defining the foreign key on table "{root.name}".',
+                )
 
     def _moved(self, source: Leaf, leaf: Leaf, key: bytes, old: Row, new: Row) -> list[Work]:
         """Treat a row that changed partitions as deleted and inserted, but as updated for keys that reference both."""

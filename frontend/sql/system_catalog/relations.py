@@ -52,7 +52,7 @@ from storage.catalog.objects import (
     is_temporary,
 )
 from storage.catalog.objects import Sequence as SequenceRecord
-from storage.catalog.partitions import inherited_from, parents_of
+from storage.catalog.partitions import inherited_from, parents_of, partitions_of
 from storage.catalog.references import written_text
 from storage.catalog.type_oids import element_of, form_of, holds_labels
 
@@ -207,9 +207,12 @@ def _class_row(catalog: Catalog, item: Table | View | Index | SequenceRecord | C
     oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
     is_partition = isinstance(item, Table | Index) and bool(item.parent)
     table = catalog.table(item.table) if isinstance(item, Index) else item
-    has_partitions = isinstance(table, Table) and bool(table.partitions or (table.children and item is table))
+    has_partitions = isinstance(item, Table) and bool(item.partitions or item.children)
     if isinstance(table, Table) and table.partition_key is not None:
         kind, method, storage = ("p", 0, 0) if item is table else ("I", method, 0)
+        has_partitions = has_partitions or any(
+            catalog.index(index).parent == oid for each in partitions_of(catalog, table) for index in each.indexes
+        )
     return (
         oid, item.name, item.schema, row_type, 0, item.owner, method, storage, 0,
         1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "viIc" else -1.0, 0, 0, has_index, False,

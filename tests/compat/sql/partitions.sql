@@ -199,3 +199,38 @@ UPDATE note SET body = '2';
 RESET ROLE;
 DROP TABLE note;
 DROP ROLE partition_reader;
+
+-- A foreign key that references a middle level must not take a move for a deletion.
+CREATE TABLE upper_level (a int PRIMARY KEY) PARTITION BY RANGE (a);
+CREATE TABLE middle_level PARTITION OF upper_level FOR VALUES FROM (0) TO (10) PARTITION BY LIST (a);
+CREATE TABLE other_level PARTITION OF upper_level DEFAULT;
+CREATE TABLE level_one PARTITION OF middle_level FOR VALUES IN (1);
+CREATE TABLE level_rest PARTITION OF middle_level DEFAULT;
+CREATE TABLE to_middle (a int REFERENCES middle_level ON UPDATE CASCADE ON DELETE CASCADE);
+INSERT INTO upper_level VALUES (1);
+INSERT INTO to_middle VALUES (1);
+UPDATE upper_level SET a = 20;
+UPDATE upper_level SET a = 2;
+MERGE INTO upper_level USING (SELECT) s ON true WHEN MATCHED THEN UPDATE SET a = 20;
+UPDATE middle_level SET a = 2;
+TABLE to_middle;
+
+-- A constraint cannot be dropped while a partition or the referenced table has pending checks.
+CREATE TABLE awaited (a int PRIMARY KEY);
+INSERT INTO awaited VALUES (2);
+ALTER TABLE upper_level ADD CONSTRAINT awaits FOREIGN KEY (a) REFERENCES awaited INITIALLY DEFERRED;
+BEGIN;
+INSERT INTO upper_level VALUES (30);
+ALTER TABLE upper_level DROP CONSTRAINT awaits;
+ROLLBACK;
+BEGIN;
+DELETE FROM awaited;
+ALTER TABLE upper_level DROP CONSTRAINT awaits;
+ROLLBACK;
+
+-- An index has children only when one is attached.
+CREATE INDEX upper_only ON ONLY upper_level (a DESC);
+CREATE INDEX other_only ON other_level (a DESC);
+SELECT relhassubclass FROM pg_class WHERE oid = 'upper_only'::regclass;
+ALTER INDEX upper_only ATTACH PARTITION other_only;
+SELECT relhassubclass FROM pg_class WHERE oid = 'upper_only'::regclass;

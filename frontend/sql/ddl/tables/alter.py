@@ -191,6 +191,8 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
         )
         return
     tables = subtree(environment.draft.catalog, table)
+    for each in [*tables, environment.draft.catalog.table(found.foreign_table or oid)]:
+        names.require_no_pending(environment, each, "ALTER TABLE")
     inherited = sole_copies(environment.draft.catalog, table, found)
     copies = [DropTarget("constraint", child.oid, copy.oid) for child, copy in inherited]
     Removal(environment, cascade=action.cascade).run(DropTarget("constraint", oid, found.oid), *copies)
