@@ -194,6 +194,18 @@ def test_cast_to_a_domain_that_hides_a_built_in_type(sides: Sides) -> None:
         assert rows == [[b"1"]]
 
 
+@pytest.mark.parametrize(("domain", "value"), [("small", b"5"), ("short", b"abc"), ("short", b"abcd"), ("days", b"5")])
+def test_parameter_of_a_domain(sides: Sides, domain: str, value: bytes) -> None:
+    compare(sides, f"select $1::{domain}, pg_typeof($1)::text", [value])
+
+
+def test_declared_domain_is_checked(sides: Sides) -> None:
+    for side in sides:
+        wire = side.connection("one")
+        oid = int(wire.exec_(b"select 'small'::regtype::oid").get_value(0, 0) or b"")
+        assert wire.exec_params(b"select $1", [b"1000"], [oid]).error_field(DiagnosticField.SQLSTATE) == b"23514"
+
+
 def test_cast_to_a_domain_rejects_null(sides: Sides) -> None:
     sql = f"select id from t where id in {items(1, '::present')}".encode()
     for side in sides:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
+from frontend.sql.binder.types import Types
 from frontend.sql.parser.bulk_values import Column, LongValues, read
 from frontend.types import oids
 from frontend.types.column_codecs import column_reader
@@ -73,8 +74,10 @@ def _rows(
             numbers = column.numbers
             if numbers:
                 columns.append(given[numbers.start - 1 : numbers.stop - 1 : numbers.step])
-            else:
-                columns.append(column.values if column.type_oid else column_reader(type_oid, context)(column.values))
+            elif column.type_oid:
+                columns.append(column.values)
+            else:  # The plan checks a domain.
+                columns.append(column_reader(Types(context.catalog).base(type_oid)[0], context)(column.values))
     except SqlError:
         return None
     return list(zip(*columns, strict=True)) if columns else [()] * values.rows
@@ -115,7 +118,8 @@ def plan_prepared(
             return None
         for place in unsure:
             wanted[place] = free.parameters[place]
-            if types[place] != wanted[place] and not (types[place] in _INTEGERS and wanted[place] in _INTEGERS):
+            base = Types(context.catalog).base(wanted[place])[0]
+            if types[place] not in (wanted[place], base) and not (types[place] in _INTEGERS and base in _INTEGERS):
                 return None  # the declared and inferred types represent values differently
     parameters = list(declared)
     for column, oid in zip(values.columns, wanted, strict=True):

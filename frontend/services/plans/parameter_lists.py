@@ -62,6 +62,8 @@ def plan_lists(
     parameters = [*planned.parameters]
     for each in reversed(found.lists):
         element = types.element(parameters[each.number - 1])
+        if types.base(element)[0] != element:
+            return None  # The template would not check the items against their domain.
         parameters[each.number - 1 : each.number] = [oid or element for oid in declared[each.start : each.stop]]
     return planned, PreparedLists(found, (found.key, tuple(wanted)), tuple(parameters))
 

@@ -54,6 +54,7 @@ from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import MaterializedView
+from storage.catalog.type_oids import form_of
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -439,7 +440,7 @@ class PlanService:
                 found = self._plan(context, node, types, lifted=False)
             except SqlError:
                 return None  # regular planning reports the same error, with a position
-            if oids.INTERVAL in found.parameters and any(
+            if oids.INTERVAL in map(form_of, found.parameters) and any(
                 isinstance(item, ApplyTypmod) and item.type == oids.INTERVAL for item in walk(found.bound.plan)
             ):
                 return None  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod

@@ -30,6 +30,7 @@ from frontend.session.state.prepared import PreparedStatement
 from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.binder.procedures import procedure_columns
+from frontend.sql.binder.types import Types
 from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
@@ -39,6 +40,7 @@ from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
+from frontend.types.registry import type_by_oid
 from storage.catalog.objects import CHECKPOINT_ROLE_OID, Table, View, is_temporary
 from storage.catalog.partitions import with_descendants
 from storage.optimizations import ENABLED
@@ -349,10 +351,12 @@ def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> l
 
 def _value(client: Client, argument: ast.Expression, state: ExecutionState, type_oid: int) -> Any:
     """Evaluate an argument of EXECUTE, cast to the parameter's type. Raise 0A000 if it has a subquery."""
+    type_oid, typmod = Types(client.context.catalog).base(type_oid)  # The statement's plan checks a domain.
     planned = client.services.planner.plan_cast(client.context, argument, type_oid)
     if any(isinstance(node, ast.Select) for node in nodes(argument)):  # `Runner.transaction_for` has not admitted it.
         raise SqlError("0A000", "cannot use subquery in EXECUTE parameter")
-    return planned.compiled.run_inline(state)[0][0]
+    value = planned.compiled.run_inline(state)[0][0]
+    return value if value is None or typmod < 0 else type_by_oid(type_oid).behavior.apply_typmod(value, typmod, False)
 
 
 def _check_arguments(node: ast.Execute, count: int) -> None:

@@ -26,7 +26,6 @@ from frontend.session.state.replies import CommandTags, command_tags
 from frontend.sql.parser import ast
 from frontend.types.integers import SURE_BYTES, SURE_DIGITS
 from frontend.wire.codec import messages
-from storage.catalog.type_oids import is_user_type
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -151,7 +150,6 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
             prepared.validity != client.context.scope()
             or len(bind.parameters) != count
             or count > PARAMETERS_MAX
-            or (prepared.lists is not None and any(map(is_user_type, prepared.parameters)))  # A domain may reject NULL.
             or not _FORMATS.issuperset(bind.parameter_formats)
             or tail not in messages.USUAL_RESULT_FORMATS
         ):

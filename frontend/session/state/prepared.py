@@ -19,11 +19,12 @@ from frontend.services.plans.plan_service import PARSED_TEXT_MAX
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
+from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
 from frontend.sql.parser.parameter_lists import find_lists
 from frontend.types.encodings import binary_recoder, recoder_for
-from frontend.types.registry import binary_decoder, text_decoder, type_by_oid
+from frontend.types.registry import binary_decoder, text_decoder
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -312,9 +313,6 @@ class Statements:
             given = [None if data is None else decode(data) for decode, data in zip(decoders, raw, strict=True)]
         except SqlError as error:
             raise _in_bind(error, decoders, raw, formats, portal) from None
-        if statement.lists is not None and None in raw:  # The plan lacks the items' casts, which may be to a domain.
-            for oid in {oid for oid, data in zip(statement.parameters, raw, strict=True) if data is None}:
-                type_by_oid(oid).behavior.check_null(self._context)
         return self.for_plan(statement, given)
 
     def for_plan(self, statement: PreparedStatement, given: list[Any]) -> list[Any]:
@@ -377,10 +375,13 @@ def expand_formats(formats: Sequence[int], count: int, what: str) -> tuple[int, 
 
 
 def parameter_decoders(types: Sequence[int], formats: Sequence[int], context: Context) -> list[Callable[[bytes], Any]]:
-    """Return one function per parameter that converts its bytes in Bind to the in-memory value."""
-    kinds = list(zip(types, formats, strict=True))
+    """Return one function per parameter that converts its bytes in Bind to the in-memory value.
+
+    The constraints of a domain are left to the plan.
+    """
+    kinds, base = list(zip(types, formats, strict=True)), Types(context.catalog).base
     made = {
-        (oid, format_code): binary_decoder(oid, -1, context) if format_code else text_decoder(oid, -1, context)
+        (oid, format_code): (binary_decoder if format_code else text_decoder)(*base(oid), context)
         for oid, format_code in set(kinds)
     }
     decoders = [made[kind] for kind in kinds]

@@ -141,6 +141,8 @@ def coerce(
     if (
         plain not in (target, source) and types.plain(source) != target and not (is_read and element_of(target))
     ):  # array input already parses the elements as values of the domain
+        if is_read and isinstance(expression, logical.ParameterRef) and not binding.lifted:
+            expression = replace(binding.resolve_parameter(expression, target, -1), type=plain)
         # Convert to the base type and its typmod first, then check the domain's constraints.
         base_typmod = types.base(element_of(target) or target)[1]
         inner = coerce(binding, expression, plain, context, base_typmod, position)
@@ -196,6 +198,12 @@ def coerce(
         rows = [coerce(binding, row, wanted, context, -1, position) for row in expression.elements]
         return replace(expression, type=target, elements=tuple(rows))
     raise cannot_cast(binding, source, target, position or expression.position)
+
+
+def checked_parameter(binding: StatementBinding, parameter: logical.Expression) -> logical.Expression:
+    """Add the check of a parameter's domain, if it has one. Its value is read as the base type."""
+    base = binding.types.base(parameter.type)[0]
+    return parameter if base == parameter.type else coerce(binding, replace(parameter, type=base), parameter.type, "i")
 
 
 def _depend_on_domain(binding: StatementBinding, oid: int) -> None:

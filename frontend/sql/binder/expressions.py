@@ -16,6 +16,7 @@ from frontend.sql.binder import scopes
 from frontend.sql.binder.clauses import check_subquery
 from frontend.sql.binder.coercion import (
     cannot_cast,
+    checked_parameter,
     coerce_to,
     common_type,
     common_typmod,
@@ -184,9 +185,12 @@ def _parsed(query: Query, type_oid: int, text: str, position: int) -> logical.Co
 @binds(ast.Parameter)
 def bind_parameter(query: Query, node: ast.Parameter) -> logical.Expression:
     """Bind $n, or a literal that was replaced by a parameter for plan caching."""
-    if node.lifted and node.lifted.endswith("[]"):
-        raise unsupported("this IN list as one parameter")  # The statement is then planned with its literals.
-    return find_variable(query, (f"${node.number}",), node.position) or query.binding.parameter(node)
+    if node.lifted:
+        if node.lifted.endswith("[]"):
+            raise unsupported("this IN list as one parameter")  # The statement is then planned with its literals.
+        return query.binding.parameter(node)
+    variable = find_variable(query, (f"${node.number}",), node.position)
+    return variable or checked_parameter(query.binding, query.binding.parameter(node))
 
 
 @binds(ast.SetToDefault)

@@ -258,7 +258,7 @@ class StatementBinding:
         self._untyped_uses: list[int] = []
         self.types = Types(catalog)
         # Use a domain's base type, so that its constraints are checked where the value is used, even for NULL.
-        self.parameters = [0 if oid == oids.UNKNOWN else self.types.base(oid)[0] for oid in parameter_types]
+        self.parameters = [0 if oid == oids.UNKNOWN else oid for oid in parameter_types]
         self.relations: dict[int, int] = {}
         self.writes = False
         self.volatile = False

@@ -139,3 +139,14 @@ select * from r;
 create domain orderedpair as int[] check (value[1] < value[2]);
 select array[1,2]::orderedpair;
 select array[2,1]::orderedpair;
+
+-- Parameters keep their domains.
+CREATE DOMAIN given AS varchar(3) NOT NULL CHECK (VALUE <> 'bad');
+PREPARE declared_domain (given) AS SELECT $1, pg_typeof($1)::text;
+PREPARE inferred_domain AS SELECT $1::given, pg_typeof($1)::text;
+SELECT parameter_types::text FROM pg_prepared_statements WHERE name LIKE '%ed_domain';
+EXECUTE declared_domain('ok');
+EXECUTE declared_domain('bad');
+EXECUTE declared_domain(NULL);
+EXECUTE inferred_domain('ok');
+EXECUTE inferred_domain('long');
