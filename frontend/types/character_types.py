@@ -100,7 +100,7 @@ class CharacterType:
         """Convert the first letter of each word to uppercase and the others to lowercase."""
         if self._is_icu:
             return _case_map("toTitle", self.name)(text)
-        words = _ASCII_WORDS if text.isascii() or is_c(self.name) else _words()
+        words = _ASCII_WORDS if text.isascii() or is_c(self.name) else word_pattern()
         return words.sub(lambda word: self._capitalized(word[0]), text)
 
     def _capitalized(self, word: str) -> str:
@@ -146,5 +146,6 @@ def _ranges(pattern: str) -> Ranges:
 
 
 @cache
-def _words() -> re.Pattern[str]:
+def word_pattern() -> re.Pattern[str]:
+    """Return the pattern of a run of letters and digits, as glibc defines them."""
     return re.compile("[" + "".join([f"{chr(first)}-{chr(last)}" for first, last in _ranges(_GLIBC_ALNUM)]) + "]+")

@@ -1,14 +1,17 @@
 """Trigram extraction, which pg_trgm uses to compare texts and to index them.
 
 Each word of a text is lower-cased, padded with two spaces in front and one after, and split into all its
-three-character substrings. Words consist of letters and digits of any script, as in PostgreSQL with a locale other than
-C.
+three-character substrings. Words consist of letters, vowel signs and digits of any script, as in PostgreSQL with a
+locale other than C. The words of an index are those of `_WORD`, which has no vowel signs, but has numbers such as ².
 """
 
 from __future__ import annotations
 
 import re
+from functools import cache
 from itertools import product
+
+from frontend.types.character_types import icu, word_pattern
 
 _WORD = re.compile(r"[^\W_]+")
 _INDEXED_AS = {"ı": "ıi", "σ": "σς"}
@@ -16,7 +19,8 @@ _INDEXED_AS = {"ı": "ıi", "σ": "σς"}
 
 def words_of(text: str) -> list[list[str]]:
     """Return the trigrams of each word of `text`, in order. Case is mapped one character at a time."""
-    return [groups_of(f"  {word} ") for word in _WORD.findall(text.replace("İ", "i").replace("Σ", "σ").lower())]
+    pattern = _WORD if text.isascii() else word_pattern()
+    return [groups_of(f"  {word} ") for word in pattern.findall(text.replace("İ", "i").replace("Σ", "σ").lower())]
 
 
 def ascii_only(text: str) -> str:
@@ -40,20 +44,31 @@ def indexed_trigrams(text: str) -> set[str]:
     They follow Unicode's default case mapping, as ILIKE does: İ becomes i and a mark that ends the word, and a final Σ
     becomes ς.
     """
-    return trigrams(text.lower())
+    return {group for word in _WORD.findall(text.lower()) for group in groups_of(f"  {word} ")}
 
 
-def similar_trigrams(text: str) -> set[str]:
-    """Return a set that overlaps the `indexed_trigrams` of each text that is similar to `text` outside the locale C."""
+def similar_trigrams(text: str) -> set[bytes] | None:
+    """Return UTF-8 prefixes, one of which begins an indexed trigram of each text that is similar outside the locale C.
+
+    Return None if the words of `text` have a character that is not indexed.
+    """
     found: set[str] = set()
     for group in trigrams(text) | trigrams(text.replace("I", "ı")):
+        if not group.strip().isalnum():
+            return None
         for first, second, third in product(*[_INDEXED_AS.get(letter, letter) for letter in group]):
             found.add(first + second + third)
             if first == "i":  # Each i may have been İ.
                 found.add(f" {second}{third}")
             if second == "i":
                 found.update([f"{first}i ", " i "])
-    return found
+    return {group.rstrip().encode() for group in found} | _number_prefixes()
+
+
+@cache
+def _number_prefixes() -> frozenset[bytes]:
+    """Return UTF-8 prefixes of the numbers that begin no word, but hide the beginning of the next one in an index."""
+    return frozenset([number.encode()[:2] for number in icu().UnicodeSet("[:No:]")])
 
 
 def similar_prefixes(text: str) -> set[bytes]:

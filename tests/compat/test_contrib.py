@@ -171,6 +171,22 @@ def test_behavior_that_depends_on_the_minor_release(servers: tuple[Server, Oracl
         assert options.fetchone() == (["n_distinct=3"],)
 
 
+@needs_icu
+@pytest.mark.long
+def test_trigram_words_in_a_unicode_locale(servers: tuple[Server, Oracle]) -> None:
+    words = ["हिन्दी", "किताब", "ि", "ที่นี่", "مُحَمَّد", "m²", "²m²", "m", "½", "e\u0301a", "Ⓐb"]
+    query = "SELECT a, show_trgm(a), similarity(a, %(word)s) FROM t WHERE a %% %(word)s ORDER BY a"
+    found = []
+    for server in servers:
+        run("psql", server, script="CREATE DATABASE words TEMPLATE template0 LOCALE 'C.UTF-8'")
+        with psycopg.connect(server.dsn, dbname="words", autocommit=True) as connection:
+            connection.execute("CREATE EXTENSION pg_trgm; CREATE TABLE t AS SELECT generate_series(1, 2000)::text a")
+            connection.execute("INSERT INTO t SELECT unnest(%s::text[])", [words])
+            connection.execute("CREATE INDEX ON t USING gin (a gin_trgm_ops); ANALYZE t")
+            found.append([connection.execute(query, {"word": word}).fetchall() for word in words])
+    assert found[0] == found[1]
+
+
 def _joined(parts: str, most: int, between: str = "") -> Callable[[random.Random], str]:
     return lambda chance: between.join(chance.choices(parts.split("/"), k=chance.randint(0, most)))
 

@@ -123,12 +123,13 @@ def test_trigrams_map_case_as_the_locale_does(node: Server, connection: Connecti
 
 
 def test_a_trigram_index_finds_every_text_that_shares_a_trigram() -> None:
-    texts = ["".join(letters) for letters in product("aiIİıΣς ", repeat=3)]
-    stored, searched = [list(map(function, texts)) for function in (indexed_trigrams, similar_trigrams)]
+    texts = ["".join(letters) for letters in product("aiIİıΣς ²\u093f", repeat=3)]
+    stored = [{group.encode()[:end] for group in indexed_trigrams(text) for end in range(10)} for text in texts]
+    searched = list(map(similar_trigrams, texts))
     for small_i in "iı":
         groups = [trigrams(text.replace("I", small_i)) for text in texts]
         for row, query in product(range(len(texts)), repeat=2):
-            assert stored[row] & searched[query] or not groups[row] & groups[query]
+            assert not groups[row] & groups[query] or (found := searched[query]) is None or stored[row] & found
 
 
 def test_a_trigram_index_finds_every_text_that_shares_a_trigram_in_c() -> None:

@@ -197,7 +197,7 @@ _TRIGRAMS = OperatorClass(
         "~~": lambda pattern: _all(_groups(pattern_trigrams(pattern))),
         "~~*": lambda pattern: _all(_groups(pattern_trigrams(pattern))),
         "=": lambda text: _all(_groups(indexed_trigrams(text))),
-        "%": lambda text: [_groups(similar_trigrams(text))],
+        "%": lambda text: None if (found := similar_trigrams(text)) is None else [found],
         "% in C": lambda text: [similar_prefixes(text)],
     },
 )
