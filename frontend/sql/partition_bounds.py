@@ -14,10 +14,10 @@ from itertools import pairwise, product
 from math import prod
 from typing import Any, NamedTuple
 
-from frontend.sql.executor.key_types import part_column
+from frontend.sql.executor.key_types import has_ordered_keys, part_column
 from frontend.sql.functions.partition_hashing import key_hasher
 from frontend.types import oids
-from frontend.types.collators import Collator, collator_of, same_order
+from frontend.types.collators import INDETERMINATE, Collator, collator_of, same_order
 from storage.catalog.objects import MAXVALUE, MINVALUE, KeyPart, Partition, Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import column_encoder, successor
@@ -58,7 +58,9 @@ class Bounds:
         self._key = key
         self._hash = key_hasher(key) if key.strategy == "h" else None
         self._encoders = [_encoder(part) for part in key.parts]
-        self._collators = [collator_of(part.locale) for part in key.parts]
+        self._collators = [
+            collator_of(part.locale) if has_ordered_keys(part.type) else INDETERMINATE for part in key.parts
+        ]
         self._by_remainder: dict[int, dict[int, int]] = {}
         for each in table.partitions if self._hash else ():
             self._by_remainder.setdefault(each.modulus, {})[each.remainder] = each.table

@@ -282,19 +282,22 @@ class RecordCollator(Collator):
     """The collator of records whose fields are known only at run time, from `Record.collations`.
 
     It has no catalog, so it raises 0A000 for a field whose collation is neither the default nor in `bytewise`.
+    Values of named types carry no collations, so it also refuses the `shapes`, as (field names, field types), of those
+    that need them.
     """
 
-    def __init__(self, default: Locale, bytewise: tuple[int, ...]) -> None:
+    def __init__(self, default: Locale, bytewise: tuple[int, ...], shapes: frozenset[object]) -> None:
         super().__init__(default)
-        self._identity = ("record", self._identity), ()
+        self._identity = ("record", self._identity, shapes), ()
+        self._shapes = shapes
         self.order, self.is_exact = self._identity, False
         self._known: dict[int, Collator | None] = {**dict.fromkeys(bytewise), 0: self}
 
     def _row_key(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
         collations = getattr(row, "collations", ())
-        if not collations:
+        if not collations and (getattr(row, "names", ()), field_types(row)) not in self._shapes:
             return super()._row_key(row)
-        if not self._known.keys() >= set(collations):
+        if not collations or not self._known.keys() >= set(collations):
             raise unsupported("comparing records of unknown structure whose fields have their own collations")
         return _of_fields(tuple([self._known[oid] for oid in collations]))._row_key(row)
 

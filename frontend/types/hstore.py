@@ -35,6 +35,15 @@ def hstore_of(pairs: Iterable[tuple[str, str | None]]) -> str:
     return _encode(dict(ordered)).decode()
 
 
+def order_key(value: str) -> tuple[str, int, tuple[tuple[int, bool], ...]]:
+    """Return the sort key: all keys and values joined, then their number, then the length of each.
+
+    Index keys are the stored text, and so have another order.
+    """
+    texts = [text for pair in members(value).items() for text in pair]
+    return "".join(filter(None, texts)), len(texts), tuple([(len(text or ""), text is None) for text in texts])
+
+
 # ── text ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -156,4 +165,4 @@ def _send(value: str, context: Context) -> bytes:
     return b"".join(parts)
 
 
-BEHAVIOR = TypeBehavior(_read, _write, _receive, _send)
+BEHAVIOR = TypeBehavior(_read, _write, _receive, _send, sort_key=order_key)

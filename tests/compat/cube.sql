@@ -20,6 +20,9 @@ create unique index on c (id, v);
 create index on c (v cube_ops desc);
 select id from c where v = '(1,4),(3,2)' order by 1;
 select id from c where v > '(1,2)' order by 1;
+select '(1),(3)'::cube < '(2,1),(2,2)', '(1)'::cube < '(1,-1)', '(1,NaN)'::cube < '(2,1)';
+-- diverges: PostgreSQL's order is not transitive here, so the comparison is refused
+select '(1),(3)'::cube < '(1,1),(2,2)';
 create index on c using hash (v);
 create index on c using gin (v);
 create index on c using spgist (v);

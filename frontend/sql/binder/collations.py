@@ -32,6 +32,7 @@ from frontend.types.collators import (
     same_order,
     string_form,
 )
+from storage.catalog.objects import CompositeType, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.binder.statement import StatementBinding
@@ -187,9 +188,24 @@ def collator_for(binding: StatementBinding, operands: Sequence[logical.Expressio
     if first.type in _RECORDS:
         order = next(filter(None, [_row_order(binding, each) for each in operands]), ())
         if order is _AT_RUN_TIME:
-            return RecordCollator(binding.catalog.database.locale, C_COLLATIONS)
+            return RecordCollator(binding.catalog.database.locale, C_COLLATIONS, _collated_shapes(binding))
         return row_collator(binding.catalog.database.locale, tuple([collator for _, collator in order]))
     return _collator(binding, first.type, combine(binding, operands).oid)
+
+
+def _collated_shapes(binding: StatementBinding) -> frozenset[object]:
+    """Return (field names, field types) of each named row type with a field that has another order than the default."""
+    shapes = set()
+    for item in [*binding.catalog.objects.values()]:
+        if isinstance(item, Table | View | CompositeType):
+            fields = binding.types.fields(item.oid if isinstance(item, CompositeType) else item.type) or ()
+            if not all(
+                same_order(*[_collator(binding, field.type, oid) for oid in (field.collation, DEFAULT_COLLATION)])
+                for field in fields
+                if field.collation
+            ):
+                shapes.add((tuple([field.name for field in fields]), tuple([field.type for field in fields])))
+    return frozenset(shapes)
 
 
 def _row_order(binding: StatementBinding, value: logical.Expression) -> RowOrder:

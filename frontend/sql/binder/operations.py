@@ -17,6 +17,7 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.pg_type import UNEQUAL, UNORDERED
+from storage.catalog.type_oids import HSTORE, form_of
 
 Volatility = Literal["i", "s", "v"]
 
@@ -153,7 +154,8 @@ def require_ordering(binding: StatementBinding, oid: int, position: int) -> None
     has_bad_field = _has_field_in(binding, oid, UNORDERED)
     if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return
-    if has_bad_field or find_operator(binding, "<", oid, oid) is None or not has_ordering(binding, oid):
+    less = "#<#" if form_of(oid) == HSTORE else "<"
+    if has_bad_field or find_operator(binding, less, oid, oid) is None or not has_ordering(binding, oid):
         raise SqlError(
             "42883",
             f"could not identify an ordering operator for type {binding.types.name(oid)}",

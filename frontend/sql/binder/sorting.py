@@ -46,7 +46,7 @@ def _is_descending(query: Query, value: logical.Expression, using: ast.OperatorN
     resolve_operator(query.binding, using.name, value.type, value.type, using.position, using.schema)
     if using.name in ("*<", "*>"):
         raise unsupported(f"ORDER BY ... USING {using.name}", position=using.position)
-    if using.name not in ("<", ">", "~<~", "~>~"):
+    if using.name not in ("<", ">", "~<~", "~>~", "#<#", "#>#"):
         raise SqlError(
             "42809",
             f"operator {using.name} is not a valid ordering operator",

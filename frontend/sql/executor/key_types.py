@@ -19,7 +19,7 @@ from frontend.types.casts import CastPath, find_cast
 from frontend.types.collators import collator_of, equality_key, same_order
 from frontend.types.registry import hash_key
 from storage.catalog.objects import SPATIAL_CLASSES, Constraint, KeyPart, Locale, Table
-from storage.catalog.type_oids import CASELESS_TEXT, form_of
+from storage.catalog.type_oids import CASELESS_TEXT, HSTORE, form_of
 from storage.encoding.keys import KeyColumn
 
 Values = tuple[Any, ...]
@@ -38,6 +38,11 @@ hold the value.
 def is_key_compatible(left: int, right: int) -> bool:
     """Check whether a value of one type can be looked up among values of the other without conversion."""
     return left == right or any(left in group and right in group for group in _ALIKE)
+
+
+def has_ordered_keys(type_oid: int) -> bool:
+    """Check whether a type's keys have the order of its values. Those of hstore have the order of the stored text."""
+    return form_of(type_oid) not in (HSTORE, HSTORE + 1)
 
 
 def row_key_columns(table: Table, count: int | None = None) -> list[KeyColumn]:

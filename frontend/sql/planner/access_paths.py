@@ -24,7 +24,7 @@ from frontend.sql.binder.collations import as_key, is_key
 from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 from frontend.sql.executor.gin import operator_class, with_operand
-from frontend.sql.executor.key_types import is_key_compatible, part_column, row_key_columns
+from frontend.sql.executor.key_types import has_ordered_keys, is_key_compatible, part_column, row_key_columns
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable
@@ -692,7 +692,7 @@ def _end(
     key = shape.expressions[position]
     assert key is not None
     collator = _collator(shape.columns[position])
-    matches = [match for match in matches if _has_order(match, collator)]
+    matches = [match for match in matches if _has_order(match, collator) and has_ordered_keys(key.type)]
 
     def take(match: _Match) -> None:
         answered.extend([match.condition] * (match.exact and (match.kind != "like" or collator is None)))
@@ -750,7 +750,7 @@ def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.E
     values = []
     rest = zip(match.following, shape.expressions[position + 1 :], shape.columns[position + 1 :], strict=False)
     for part, ((column, value), key, form) in enumerate(rest, 1):
-        if not _has_order(match, _collator(form), part):
+        if not (_has_order(match, _collator(form), part) and has_ordered_keys(form.type)):
             break
         is_next = stripped(column) == key and form.descending == shape.columns[position].descending
         if not is_next or not is_key_compatible(form.type, value.type) or not hashable(form.type):
@@ -892,7 +892,9 @@ def ordered_path(
             descending = column.descending != reverse
             nulls_first = column.nulls_first != reverse
             differs = key.descending != descending or (column.nullable and key.nulls_first != nulls_first)
-            differs = differs or not (key.any_order or same_order(key.collator, _collator(column)))
+            differs = differs or not (
+                key.any_order or (same_order(key.collator, _collator(column)) and has_ordered_keys(column.type))
+            )
             if differs and place >= fixed:
                 matched = False
                 break

@@ -27,3 +27,11 @@ SELECT c FROM t ORDER BY same(ROW(c));
 SELECT c FROM t ORDER BY same(ROW(d, c));
 SELECT c FROM t ORDER BY same(ROW(ROW(c)));
 SELECT c FROM (SELECT c, ROW(ROW(c)) r FROM t) s ORDER BY (r).f1;
+CREATE TYPE plain AS (p text);
+CREATE TYPE bytewise AS (b text COLLATE "C");
+SELECT c FROM t ORDER BY same(ROW(ROW(c)::plain));
+CREATE TABLE kept AS SELECT ROW(c)::bytewise b FROM t;
+-- diverges: a value of a named type does not carry its collations, so even a single one is refused
+SELECT same(ROW(b)) <= same(ROW(b)) FROM kept;
+-- diverges: the same for a table's row
+SELECT same(ROW(t)) <= same(ROW(t)) FROM t;

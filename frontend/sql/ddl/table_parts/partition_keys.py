@@ -15,6 +15,7 @@ from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.table_parts import indexes
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
 from frontend.sql.deparse.stored_text import shown
+from frontend.sql.executor.key_types import has_ordered_keys
 from frontend.sql.functions.partition_hashing import HASHES
 from frontend.sql.parser import ast
 from frontend.sql.partition_bounds import bounds_of
@@ -76,6 +77,8 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
         if column.generated:
             detail = f'Column "{column.name}" is a generated column.'
             raise SqlError("42P17", "cannot use generated column in partition key", detail=detail, position=position)
+    if strategy == "r" and not has_ordered_keys(part.type):
+        raise unsupported(f"range partitioning by type {Types(environment.draft.catalog).name(part.type)}")
     if strategy == "h" and form_of(part.type) not in HASHES:
         raise unsupported(f"hash partitioning by type {Types(environment.draft.catalog).name(part.type)}")
     return part

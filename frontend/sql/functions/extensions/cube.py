@@ -14,7 +14,7 @@ from typing import Any
 
 from frontend.builtin.extensions import CUBE_COMPARISONS
 from frontend.builtin.registry import scalar, unchanged
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.functions.comparison_operators import three_way
 from frontend.types.arrays import flatten
@@ -189,8 +189,25 @@ scalar("cube.distance_taxicab(cube,cube)")(lambda one, other: reduce(operator.ad
 scalar("cube.distance_chebyshev(cube,cube)")(lambda one, other: max([0.0, *_gaps(one, other)]))
 
 
-def _compared(compare: Callable[[bytes, bytes], Any], one: bytes, other: bytes) -> Any:
-    return compare(encode_cube(one), encode_cube(other))
+def _compared(compare: Callable[[Any, Any], Any], one: bytes, other: bytes) -> Any:
+    """Compare in the order of keys. Raise 0A000 where PostgreSQL's order, which is not transitive, disagrees."""
+    keys = encode_cube(one), encode_cube(other)
+    result = compare(*keys)
+    if compare not in (operator.eq, operator.ne) and result != compare(_postgresql_order(one, other), 0):
+        raise unsupported("ordering cubes with NaN or with different numbers of dimensions")
+    return result
+
+
+def _postgresql_order(one: bytes, other: bytes) -> int:
+    """Compare both corners in the shared dimensions first, and then in the others. NaN equals every number."""
+    first, second = limits(unpack_cube(one)), limits(unpack_cube(other))
+    shared = min(len(first[0]), len(second[0]))
+    for part in (slice(shared), slice(shared, None)):
+        for ours, theirs in zip(first, second, strict=True):
+            for a, b in zip_longest(ours[part], theirs[part], fillvalue=0.0):
+                if a < b or a > b:
+                    return three_way(a, b)
+    return three_way(len(first[0]), len(second[0]))
 
 
 scalar("cube.cube_cmp(cube,cube)")(partial(_compared, three_way))

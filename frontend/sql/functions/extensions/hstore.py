@@ -16,7 +16,7 @@ from frontend.sql.functions.json.json_records import columns_of_row_type, in_dom
 from frontend.sql.functions.record_columns import checked_field, field_from_text
 from frontend.types import oids
 from frontend.types.arrays import flatten, map_elements
-from frontend.types.hstore import hstore_of, json_text, members
+from frontend.types.hstore import hstore_of, json_text, members, order_key
 from frontend.types.json_types import JsonNumber, canonical_jsonb
 from frontend.types.records import field_types
 from frontend.types.registry import type_by_oid
@@ -247,12 +247,10 @@ def hstore_to_jsonb_loose(value: str) -> str:
 
 scalar("hstore.hstore_eq(hstore,hstore)", inline="({0} == {1})")(lambda one, other: one == other)
 scalar("hstore.hstore_ne(hstore,hstore)", inline="({0} != {1})")(lambda one, other: one != other)
-scalar("hstore.hstore_lt(hstore,hstore)", inline="({0} < {1})")(lambda one, other: one < other)
-scalar("hstore.hstore_le(hstore,hstore)", inline="({0} <= {1})")(lambda one, other: one <= other)
-scalar("hstore.hstore_gt(hstore,hstore)", inline="({0} > {1})")(lambda one, other: one > other)
-scalar("hstore.hstore_ge(hstore,hstore)", inline="({0} >= {1})")(lambda one, other: one >= other)
-
-
-scalar("hstore.hstore_cmp(hstore,hstore)")(three_way)
+scalar("hstore.hstore_lt(hstore,hstore)")(lambda one, other: order_key(one) < order_key(other))
+scalar("hstore.hstore_le(hstore,hstore)")(lambda one, other: order_key(one) <= order_key(other))
+scalar("hstore.hstore_gt(hstore,hstore)")(lambda one, other: order_key(one) > order_key(other))
+scalar("hstore.hstore_ge(hstore,hstore)")(lambda one, other: order_key(one) >= order_key(other))
+scalar("hstore.hstore_cmp(hstore,hstore)")(lambda one, other: three_way(order_key(one), order_key(other)))
 scalar("hstore.hstore_hash(hstore)")(hash_text)
 scalar("hstore.hstore_hash_extended(hstore,int8)")(hash_text_extended)
