@@ -24,9 +24,9 @@ The compiler and the executor follow these conventions:
   * VARIADIC "any" functions (concat, format, json_build_object, num_nulls, ...) receive separate arguments. With an
     explicit VARIADIC array, a NULL array gives NULL. Otherwise its elements are passed as separate arguments and
     `argument_types` ends with the element type, once. Implementations repeat the last type as needed.
-  * An accumulator may define `remove(*arguments)`, the inverse of `add`, for sliding window frames. Or it may define
-    `merge(other)`, which has exactly the effect of adding the rows of another accumulator after its own. With neither,
-    the executor recomputes each frame.
+  * An accumulator may define `remove(*arguments)`, the inverse of `add`, for sliding window frames, which returns True
+    if it cannot. Or it may define `merge(other)`, which has exactly the effect of adding the rows of another
+    accumulator after its own. With neither, the executor recomputes each frame.
   * Ordered-set aggregates (percentile_*, mode) receive rows sorted by the ORDER BY of WITHIN GROUP. Only the aggregated
     arguments are passed to `add`, and rows with a NULL in them are skipped. The direct arguments are passed to
     `result(*direct)`.

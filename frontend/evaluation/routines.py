@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from msgspec import Struct
 
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 ResultColumn = tuple[str, int, int]
 """(name, type OID, typmod)."""
 
+CallUse = Literal["plain", "window", "moving window", "select list"]
+
 
 class CallSite(Struct, eq=False):
     """A call of a routine, with all that its compiled body depends on besides the session's scope.
@@ -27,6 +29,7 @@ class CallSite(Struct, eq=False):
         relation: For a trigger function, the OID of the table or view.
         transition_tables: For a trigger function, the names of its transition tables.
         collation: The OID of the collation that parameters and variables inherit from the arguments, or 0.
+        use: Where an aggregate or a set-returning function is called, if that affects how it runs.
         latest: The scope of the latest call and the body compiled for it, which saves a lookup in the node's cache.
     """
 
@@ -37,13 +40,14 @@ class CallSite(Struct, eq=False):
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
     collation: int = 0
+    use: CallUse = "plain"
     latest: tuple[int, Any] = 0, None
 
     @property
     def key(self) -> Hashable:
         """Return a value that is equal for the calls that can share a compiled body."""
         types = self.argument_types, self.result_type, self.columns, self.collation
-        return self.oid, types, self.relation, self.transition_tables
+        return self.oid, types, self.relation, self.transition_tables, self.use
 
 
 class Routines(Protocol):
@@ -57,6 +61,9 @@ class Routines(Protocol):
 
     def rows(self, site: CallSite, arguments: Sequence[Any]) -> Iterable[Any]:
         """Run a function to completion and return its rows. One that does not return a set has one row."""
+
+    def rows_on_demand(self, site: CallSite, arguments: Sequence[Any]) -> Iterator[Any]:
+        """Yield the rows of a function in a select list, where one in SQL computes each only when it is needed."""
 
     def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
         """Run a read-only query for a built-in function. Raises 42804 unless its columns have these types.

@@ -105,6 +105,17 @@ def test_concurrent_locking_loops_lose_no_update(boreal: Server, oracle: Oracle)
         assert sessions[0].values("SELECT n FROM jobs") == ["30"] * 5
 
 
+def test_concurrent_sets_that_are_computed_on_demand_lose_no_update(boreal: Server, oracle: Oracle) -> None:
+    statements = ["SELECT taken() LIMIT 3", "BEGIN", "DECLARE c CURSOR FOR SELECT taken()", "FETCH 3 c", "COMMIT"] * 5
+    body = "SELECT take(id) FROM (SELECT id, pg_sleep(0.001) FROM jobs ORDER BY id) q"
+    with Pair(boreal.dsn, oracle.dsn) as pair, ThreadPoolExecutor(3) as pool:
+        pair.connect().require(f"{SETUP}; CREATE FUNCTION taken() RETURNS SETOF int LANGUAGE sql AS '{body}'")
+        for sessions in zip(*[pair.connect() for _ in range(3)], strict=True):
+            for errors in pool.map(lambda session: {session.run(sql).error for sql in statements}, sessions):
+                assert errors == {None}
+            assert sessions[0].values("SELECT n FROM jobs ORDER BY id") == ["30", "30", "30", "0", "0"]
+
+
 @pytest.mark.parametrize("change", ["DELETE FROM moving", "UPDATE moving SET id = 4", "UPDATE moving SET id = 20"])
 def test_a_locking_cursor_does_not_take_a_moved_row_for_a_deleted_one(boreal: Server, change: str) -> None:
     with boreal.connect() as reader, boreal.connect() as writer:

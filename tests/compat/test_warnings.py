@@ -55,12 +55,17 @@ def test_a_definition_names_an_operator_outside_the_path(boreal: Server, definit
 
 
 def test_a_cursor_says_that_its_effects_come_early(boreal: Server) -> None:
-    script = """CREATE FUNCTION f() RETURNS int RETURN 1; DECLARE a CURSOR FOR SELECT f() FROM pg_am;
+    script = """CREATE FUNCTION f() RETURNS int RETURN 1; CREATE SEQUENCE early;
+        DECLARE a CURSOR FOR SELECT setval('early', 1); DECLARE e CURSOR FOR SELECT f() FROM pg_am;
         CREATE FUNCTION opens() RETURNS void SECURITY DEFINER LANGUAGE sql
             AS 'DECLARE b CURSOR WITH HOLD FOR SELECT f()';
         SELECT opens(); DECLARE c CURSOR WITH HOLD FOR SELECT f(); DECLARE d CURSOR FOR TABLE pg_am"""
     assert _notices(boreal, script) == [
         f'cursor "{name}" locks rows and calls functions before its rows are fetched' for name in "ab"
+    ]
+    script = "CREATE SEQUENCE s; DO $$DECLARE n int; BEGIN FOR n IN SELECT setval('s', 1) LOOP END LOOP; END$$"
+    assert _notices(boreal, script) == [
+        "a query in a routine locks rows and calls functions before its rows are fetched"
     ]
 
 

@@ -21,7 +21,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Call, Constant, Delete, Insert, Merge, OneRow, Update, VirtualScan
 from frontend.sql.plan.value_identity import identity
-from frontend.sql.plan.walk import contains, walk, walk_local
+from frontend.sql.plan.walk import contains, find, walk, walk_local
 from frontend.transaction.schema_checks import parts_id
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -231,13 +231,21 @@ class PlannedStatement:
     def is_stepwise(self) -> bool:
         """Check for a query that locks rows or calls routines or volatile functions, whose cursors use `for_cursor`.
 
-        As in PostgreSQL, a statement that modifies data itself always runs to completion. So does one that reads a
-        system catalog or a transition table, because a cursor's view does not preserve their rows, and one that
-        `calls_setval`.
+        As in PostgreSQL, a statement that modifies data itself always runs to completion. So does one that
+        `calls_setval`. A cursor's view does not preserve virtual relations, so their rows must be copied. That is not
+        done for a relation as large as sys.journal.
         """
         bound = self.bound
-        is_query = bool(self.compiled.source) and not contains(bound.plan, (Insert, Update, Delete, Merge, VirtualScan))
-        return is_query and (self.writes or bound.volatile) and not self.calls_setval
+        is_query = bool(self.compiled.source) and not contains(bound.plan, (Insert, Update, Delete, Merge))
+        if not (is_query and (self.writes or bound.volatile)) or self.calls_setval:
+            return False
+        return not any(scan.relation.conditioned for scan in find(bound.plan, VirtualScan))
+
+    @property
+    def has_early_effects(self) -> bool:
+        """Check for a query with side effects that runs to completion, although PostgreSQL computes rows on demand."""
+        has_effects = self.bound.writes or (self.has_side_effects and self.bound.volatile)
+        return has_effects and not (self.is_stepwise or contains(self.bound.plan, (Insert, Update, Delete, Merge)))
 
     def for_cursor(self, state: ExecutionState) -> Callable[[ExecutionState], Iterator[Any]]:
         """Return the result of `compile_cursor` for the plan variant that suits an execution."""

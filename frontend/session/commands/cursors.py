@@ -19,7 +19,7 @@ from frontend.session.commands import routines
 from frontend.session.state import as_of
 from frontend.session.state.block_state import OPEN
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.portals import Portal, Rows
+from frontend.session.state.portals import Portal, Rows, warn_of_early_effects
 from frontend.sql.executor.spilling import SpilledRows, count_of
 from frontend.sql.parser import ast
 
@@ -74,11 +74,8 @@ def _opened(
     # At COMMIT, the query of a SECURITY DEFINER function would run with the privileges of that function's caller.
     completes = node.hold and (client.context.is_acting or not (planned.is_stepwise and client.block.state is OPEN))
     has_effects = planned.bound.writes or (planned.has_side_effects and planned.bound.volatile)
-    if has_effects and (
-        (node.hold and client.context.is_acting) or (planned.bound.command == "SELECT" and not planned.is_stepwise)
-    ):
-        message = f'cursor "{node.name}" locks rows and calls functions before its rows are fetched'
-        client.context.notice("01000", message, severity="WARNING")
+    if planned.has_early_effects or (has_effects and node.hold and client.context.is_acting):
+        warn_of_early_effects(client.context, f'cursor "{node.name}"')
     yield from client.portals.start(portal, view, completes=completes)
     if portal.scroll or node.hold:
         portal.kept = SpilledRows(client.limits.files)

@@ -27,6 +27,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
+from types import GeneratorType
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 from weakref import WeakKeyDictionary
 
@@ -39,7 +40,7 @@ from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedS
 from frontend.session.commands.audit import note_error
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.portals import Portal, cursor_batches
+from frontend.session.state.portals import Portal, cursor_batches, warn_of_early_effects
 from frontend.session.state.prepared import PreparedStatement, in_failed_transaction
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
@@ -53,7 +54,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
-from frontend.sql.routines.results import ALL, ON_DEMAND, WITHOUT_QUERIES, Result
+from frontend.sql.routines.results import ALL, ON_DEMAND, ONE_BY_ONE, WITHOUT_QUERIES, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
@@ -168,6 +169,26 @@ class SessionRoutines:
             return iter(() if routine.returns_set else (None,))
         result = self.call(site, arguments)
         return iter(result if routine.returns_set else (result,))
+
+    def rows_on_demand(self, site: CallSite, arguments: Sequence[Any]) -> Iterator[Any]:
+        routine = self._routine(site)
+        rows = () if routine.is_strict and None in arguments else self.call(site, arguments)
+        if not isinstance(rows, GeneratorType):
+            yield from rows
+            return
+        with closing(rows):
+            while True:
+                with ExitStack() as stack:
+                    stack.callback(setattr, self, "_is_fetching", self._is_fetching)
+                    self._enter_environment(routine, stack)
+                    found = self._run(routine, lambda *_: [*islice(rows, 1)], ())
+                if not found:
+                    return
+                yield found[0]
+
+    def own_changes(self) -> object:
+        draft = self._block.draft
+        return self._client.settings.version, draft and draft.catalog.version
 
     def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
         if self._is_fetching:
@@ -366,8 +387,8 @@ class SessionRoutines:
         return batches
 
     def _cursor_batches(self, run: Callable[[Any], Iterator[Any]], state: Any, tables: frozenset[int]) -> Iterator[Any]:
-        batch: Any = []
         with state.transaction.using(tables), closing(self.steps(run, state)) as batches:
+            batch = next(batches)
             while batch is not None:
                 yield batch
                 self._is_fetching = True
@@ -396,15 +417,27 @@ class SessionRoutines:
             self._is_fetching = True
         return result
 
-    def _open_loop(self, planned: PlannedStatement, state: ExecutionState) -> Callable[[bool], Iterator[Any]]:
-        """Start the query of a FOR loop as a cursor, and return its `Result.fetch`."""
+    def _open_loop(
+        self, planned: PlannedStatement, state: ExecutionState, rows_max: int
+    ) -> Callable[[bool], Iterator[Any]]:
+        """Start the query of a FOR loop or an SQL function as a cursor, and return its `Result.fetch`."""
         self.abandon_attempt()
+        state.cursor_view = state.cursor_view or state.transaction.view()
+        if rows_max == ONE_BY_ONE:
+            return partial(self._set_rows, planned, state)
         portal = Portal(
             self.unused_cursor_name(), None, planned, (), planned.text_formats, planned.columns, state=state
         )
-        state.cursor_view = state.cursor_view or state.transaction.view()
         portal.iterator, portal.is_pinned = cursor_batches(planned, state), True
         return partial(self._loop_rows, portal)
+
+    def _set_rows(self, planned: PlannedStatement, state: ExecutionState, prefetches: bool) -> Iterator[Any]:
+        """Yield the rows of an SQL function's last query, which then runs as a part of the calling plan."""
+        portal = Portal("", None, planned, (), planned.text_formats, planned.columns, state=state)
+        with closing(portal):
+            portal.iterator = cursor_batches(planned, state)
+            while rows := [*(self.tasks.run_here if self._is_fetching else self._run_command)(portal.take(1))]:
+                yield from rows
 
     def _loop_rows(self, portal: Portal, prefetches: bool) -> Iterator[Any]:
         count, later_count = LOOP_PREFETCH_ROWS if prefetches and not self._may_commit else (1, 1)
@@ -592,10 +625,12 @@ class SessionRoutines:
                 arguments = Arguments(values, (), query.binder_variables(values))
                 planned = self.plan_for_view(planned, query.node, arguments)
         self._effects_count += writes
-        if (rows_max := query.rows_max) == ON_DEMAND:
+        if (rows_max := query.rows_max) <= ON_DEMAND:
             has_effects = planned.is_stepwise and (writes or planned.bound.volatile)
             if has_effects and (self.tasks.is_attempting or self.tasks.is_running_here):
-                return Result([], 0, record, self._open_loop(planned, state))
+                return Result([], 0, record, self._open_loop(planned, state, rows_max))
+            if planned.has_early_effects:
+                warn_of_early_effects(self.context, "a query in a routine")
             rows_max = ALL
         rows, count = self._rows_of(planned, state, rows_max)
         if writes and transaction.has_remote_locks:

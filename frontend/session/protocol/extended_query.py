@@ -14,10 +14,10 @@ from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.client import Client
-from frontend.session.state.portals import BATCH_ROWS, Portal
+from frontend.session.state.portals import BATCH_ROWS, Portal, warn_of_early_effects
 from frontend.session.state.prepared import LONG, PreparedStatement, in_failed_transaction
 from frontend.session.state.replies import command_complete
-from frontend.sql.executor.spilling import SpilledRows
+from frontend.sql.executor.spilling import SpilledRows, count_of
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import is_transaction_exit
 from frontend.wire.codec import messages
@@ -62,6 +62,8 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
             portal.failed = True  # After ROLLBACK TO, the plan would continue without its first writes.
             portal.close()
             raise
+        if count_of(portal.rows) > row_count_max and planned.has_early_effects:
+            warn_of_early_effects(client.context, f'portal "{portal.name}"')
     count = 0
     while not portal.finished:
         wanted = min(row_count_max - count, BATCH_ROWS) if row_count_max else BATCH_ROWS

@@ -22,6 +22,7 @@ from frontend.sql.plan.logical import Scan
 from frontend.sql.plan.walk import find
 
 if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
     from frontend.services.plans.plan_cache import PlannedStatement
     from frontend.session.state.context import Basis
     from frontend.session.state.prepared import PreparedStatement
@@ -228,6 +229,11 @@ class Portal:
         self.exhausted = True
         if self.state is not None:  # an open cursor view slows down every later write of the transaction
             self.state.cursor_view = self.state.reader = None
+
+
+def warn_of_early_effects(context: Context, subject: str) -> None:
+    """Send the warning for a query that has its side effects earlier than in PostgreSQL, and for all rows."""
+    context.notice("01000", f"{subject} locks rows and calls functions before its rows are fetched", severity="WARNING")
 
 
 def cursor_batches(planned: PlannedStatement, state: ExecutionState) -> Iterator[Any]:

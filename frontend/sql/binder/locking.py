@@ -46,7 +46,8 @@ def _lifted(plan: logical.Plan) -> tuple[logical.Plan, Locks]:
     query's result are then locked.
     """
     if isinstance(plan, logical.LockRows) and not isinstance(plan.input, logical.Sort):
-        return plan.input, plan.targets
+        is_volatile = isinstance(plan.input, logical.Project) and walk.is_volatile(plan.input.expressions)
+        return (plan, ()) if is_volatile else (plan.input, plan.targets)
     if not isinstance(plan, logical.Project) or walk.is_volatile(plan.expressions):
         return plan, ()
     source, locks = _lifted(plan.input)

@@ -39,7 +39,8 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.walk import SUBQUERIES, free_columns, is_volatile, rewrite, walk
+from frontend.sql.plan.physical import PresortedSort
+from frontend.sql.plan.walk import SUBQUERIES, free_columns, inputs_of, is_volatile, rewrite, walk
 from frontend.types import oids
 from frontend.types.integers import saturating_int
 
@@ -260,24 +261,29 @@ class SelectBody(Body):
                 frame=window.frame,
                 calls=tuple([call for call, _ in window.calls]),
             )
-        if self._expands_late():
-            return wrap_with(query, self._distinct_before_sets(plan))
-        plan = add_sets(plan, query.set_returning)
+        if query.set_returning:
+            if self._expands_late():
+                return wrap_with(query, self._sorted_before_sets(plan))
+            plan = self._expanded(plan, query.set_returning)
         plan = self._ordered_distinct(plan) if self.node.distinct is not None else self._ordered(plan)
         return wrap_with(query, plan)
 
     def _expands_late(self) -> bool:
-        """Check whether set-returning calls run after DISTINCT ON.
+        """Check whether set-returning calls run after DISTINCT ON, or after the sort if volatile calls can show that.
 
         As in PostgreSQL, they do if neither DISTINCT ON nor ORDER BY refers to them.
         """
-        if not self.distinct_on or not self.order_by:
+        if not self.order_by:
+            return False
+        values = (*[each.expression for each in self.targets], *[item.key for item in self.order_by])
+        has_effects = is_volatile(values) or is_volatile(tuple([call for call, _ in self.query.set_returning]))
+        if not (self.distinct_on or (has_effects and self.node.distinct is None)):
             return False
         looked_at = free_columns((*[item.key for item in self.order_by], *[value for _, value in self.distinct_on]))
         made = {column.id for _, column in self.query.set_returning}
-        return bool(made) and made.isdisjoint(looked_at)
+        return made.isdisjoint(looked_at)
 
-    def _distinct_before_sets(self, plan: logical.Plan) -> logical.Plan:
+    def _sorted_before_sets(self, plan: logical.Plan) -> logical.Plan:
         """Build a plan that applies Sort and DISTINCT ON first, then the set-returning calls."""
         query = self.query
         wanted = [value for _, value in self.distinct_on]
@@ -295,13 +301,43 @@ class SelectBody(Body):
             expressions=(*[reference(column) for column in plan.columns], *[value for value, _ in made]),
         )
         plan = logical.Sort(columns=plan.columns, input=plan, keys=rewrite(keys, computed))
-        plan = logical.Distinct(
-            columns=plan.columns, input=plan, on=self._grouping_keys(rewrite(tuple(wanted), computed))
-        )
-        plan = add_sets(plan, rewrite(tuple(query.set_returning), computed))
+        if wanted:
+            compared = self._grouping_keys(rewrite(tuple(wanted), computed))
+            plan = logical.Distinct(columns=plan.columns, input=plan, on=compared)
+        if is_volatile(keys):
+            query.binding.compare_as_written(keys)
         for target in self.targets:
             target.expression = rewrite(target.expression, computed)
-        return self.project(self._limited(plan))
+        calls = rewrite(tuple(query.set_returning), computed)
+        return self._limited_output(self._expanded(plan, calls, is_sorted=True))
+
+    def _expanded(
+        self,
+        plan: logical.Plan,
+        calls: Sequence[tuple[logical.SetReturningCall, logical.Column]],
+        *,
+        is_sorted: bool = False,
+    ) -> logical.Plan:
+        """Add the set-returning calls. As in PostgreSQL, volatile targets join them if no expression uses a set."""
+        plan, made = add_sets(plan, calls), {column.id for _, column in calls}
+        values = [target.expression for target in self.targets]
+        keys = [] if is_sorted else [item.key.expression for item in self.order_by]
+        if (self.distinct_on and not is_sorted) or not is_volatile((*values, *keys)):
+            return plan
+        if any(not isinstance(each, logical.ColumnRef) and free_columns(each) & made for each in (*values, *keys)):
+            return plan
+        assert isinstance(plan, logical.ProjectSet)
+        if keys:
+            self.query.binding.compare_as_written(tuple(keys))
+        for place, target in enumerate(self.targets):
+            items = [item for item in self.order_by if item.target == place]
+            if is_volatile(value := target.expression) and (items or not keys or self.node.distinct is not None):
+                column = self.query.new_column(target.name, value)
+                plan = replace(plan, columns=(*plan.columns, column), expressions=(*plan.expressions, value))
+                target.expression = reference(column)
+                for item in items:
+                    item.key = replace(item.key, expression=target.expression)
+        return plan
 
     def _grouped(self, plan: logical.Plan) -> logical.Plan:
         query = self.query
@@ -339,14 +375,23 @@ class SelectBody(Body):
     def _limited(self, plan: logical.Plan) -> logical.Plan:
         if self.locks:
             plan = logical.LockRows(columns=plan.columns, input=plan, targets=self.locks)
+        if self.node.with_ties and not isinstance(plan, logical.Sort):  # The limit finds ties by its input's keys.
+            sort = plan
+            while not isinstance(sort, logical.Sort):
+                (sort,) = inputs_of(sort)
+            keys = sort.keys[: len(unique_sort_keys([item.key for item in self.order_by]))]
+            plan = PresortedSort(columns=plan.columns, input=plan, keys=keys, presorted=len(keys))
         return order_and_limit(self, plan, (), self.count, self.offset)
 
     def _limited_output(self, plan: logical.Plan) -> logical.Plan:
-        """Compute the select list after LIMIT, unless volatile calls must run for the rows OFFSET skips."""
-        is_plain_offset = self.offset is not None and not (self.locks or self.node.with_ties)
-        if is_plain_offset and is_volatile(tuple([target.expression for target in self.targets])):
-            return self._limited(self.project(plan))
-        return self.project(self._limited(plan))
+        """Compute the select list after LIMIT, unless it has volatile calls, which run before OFFSET and row locks."""
+        may_skip = self.offset is not None or self.locks or self.node.with_ties
+        if not (may_skip and is_volatile(values := tuple([target.expression for target in self.targets]))):
+            return self.project(self._limited(plan))
+        outputs = self.output_columns()
+        values += tuple(map(reference, plan.columns))
+        plan = logical.Project(columns=(*outputs, *plan.columns), input=plan, expressions=values)
+        return logical.Project(columns=outputs, input=self._limited(plan), expressions=tuple(map(reference, outputs)))
 
     def _ordered(self, plan: logical.Plan) -> logical.Plan:
         if not self.order_by:

@@ -20,7 +20,7 @@ from frontend.builtin import registry
 from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import aggregate_by_oid
 from frontend.errors import unsupported
-from frontend.evaluation.routines import CallSite
+from frontend.evaluation.routines import CallSite, CallUse
 from frontend.sql.compiler.codegen import Binding, Scope, row_code
 from frontend.sql.compiler.expressions import instantiate, is_atom
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
@@ -41,11 +41,13 @@ input early.
 """
 
 
-def implementation_of(call: logical.AggregateCall | logical.WindowCall) -> registry.AggregateImplementation:
+def implementation_of(
+    call: logical.AggregateCall | logical.WindowCall, use: CallUse = "plain"
+) -> registry.AggregateImplementation:
     """Return the implementation of a built-in or user-defined aggregate. Raise 0A000 if Boreal has none."""
     if is_routine(call.proc_oid):
         types = tuple([argument.type for argument in call.arguments])
-        site = CallSite(call.proc_oid, types, call.type, collation=call.input_collation)
+        site = CallSite(call.proc_oid, types, call.type, collation=call.input_collation, use=use)
         return registry.AggregateImplementation(lambda context: context.routines.accumulator(site), False, context=True)
     implementation = registry.AGGREGATES.get(call.signature)
     if implementation is None:

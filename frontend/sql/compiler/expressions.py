@@ -38,6 +38,7 @@ from frontend.sql.functions.record_columns import checked_field
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
+from frontend.sql.plan.nodes import replace
 from frontend.types import geometry, oids
 from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
@@ -154,7 +155,7 @@ class Expressions:
             return "True" if expression.value is True else "False"
         if isinstance(expression, logical.Call) and expression.strict and not _is_blocking(expression):
             return self._strict_test(expression, scope, "{}")
-        if isinstance(expression, logical.InList):
+        if isinstance(expression, logical.InList) and not walk.is_volatile(expression.items):
             return self._in_list_test(expression, scope)
         return self.code(expression, scope)
 
@@ -363,6 +364,7 @@ class Expressions:
             ]
         )
         site = CallSite(call.proc_oid, types, call.type, columns, collation=call.input_collation)
+        site.use = "select list" if method == "rows_on_demand" else "plain"
         arguments = "".join([f"{code}, " for code in codes])
         return f"{self.function.need('context')}.routines.{method}({self.module.bind(site, 'site')}, ({arguments}))"
 
@@ -688,6 +690,12 @@ class Expressions:
         return f"({null}{' and '.join(tests)})"
 
     def _in_list(self, expression: logical.InList, scope: Scope) -> Binding:
+        if walk.is_volatile(expression.items):  # PostgreSQL computes all items before it compares any.
+            parts = (expression.operand, *expression.items)
+            before, computed = self._operands(parts, scope)
+            first, *rest = [logical.CaseValue(type=part.type, slot=slot) for slot, part in enumerate(parts)]
+            code = self._compare(replace(expression, operand=first, items=tuple(rest)), scope, *computed)
+            return Binding(f"({before}{code})", True)
         operand_code, operand = self._kept(self.value(expression.operand, scope))
         found = self._set_of(expression, scope)
         hit, miss = ("False", "True") if expression.negated else ("True", "False")

@@ -37,6 +37,7 @@ from frontend.sql.compiler.expressions import Expressions, is_hashable_compariso
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.compiler.pushdown import WEIGHT
 from frontend.sql.executor import operators, values
+from frontend.sql.executor.captured_rows import CapturedRows
 from frontend.sql.executor.instrumentation import Instrument
 from frontend.sql.executor.state import Batch, ExecutionState
 from frontend.sql.functions.aggregation.aggregates import accumulated_arrays
@@ -111,10 +112,21 @@ def compile_plan(
 
 
 def compile_cursor(statement: logical.BoundStatement, *, is_remote: bool) -> Callable[[ExecutionState], Iterator[Any]]:
-    """Compile a planned query like `CompiledPlan.run`, but so that no row is computed or locked before it is needed."""
+    """Compile a planned query like `CompiledPlan.run`, but so that no row is computed or locked before it is needed.
+
+    The first batch is empty, and must be taken when the cursor opens.
+    """
     compiler = PlanCompiler(Module(plain=False, is_remote=is_remote), False)
     compiler.cursor_relations = statement.relations
-    return compiler.statement(statement)
+    captures = compiler.captures = []
+    run = compiler.statement(statement)
+
+    def batches(state: ExecutionState) -> Iterator[Any]:
+        state.captured = [CapturedRows(capture(state)) for capture in captures]
+        yield []
+        yield from run(state)
+
+    return batches
 
 
 def _with_routines(run: Callable[[ExecutionState], Iterator[Any]], state: ExecutionState) -> Iterator[Any]:
@@ -299,6 +311,7 @@ class PlanCompiler:
 
     volatile_count = 0
     """The number of volatile calls in the statement's plan."""
+    captures: list[Callable[..., Any]]  # For a cursor, they compute `ExecutionState.captured`.
     cursor_relations: tuple[tuple[int, int], ...] | None = None
     """In `compile_cursor`, the (OID, version) of the statement's relations."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import ExitStack, closing, nullcontext
 from functools import partial
 from itertools import zip_longest
 from typing import Any
@@ -14,6 +14,7 @@ from frontend.builtin.procs import proc_by_oid
 from frontend.errors import unsupported
 from frontend.evaluation import costs
 from frontend.sql.compiler.codegen import Binding, Scope, row_bindings, row_code
+from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.pushdown import plan_filter
 from frontend.sql.compiler.scans import ctid_precondition
@@ -214,6 +215,17 @@ def produce_columnar(pipe: Pipeline, node: ColumnarScan, scope: Scope, needed: N
         consume(scope | _scanned(node, row))
 
 
+def _captured(pipe: Pipeline, node: logical.VirtualScan) -> str:
+    """Have a cursor copy the rows that a scan can need when it opens. Return the source of the `CapturedRows`."""
+    function, expressions = plain_function("capture", ["state"])
+    path, call = node.path, "rows("
+    if isinstance(path, VirtualPath) and path.key and walk.is_repeatable(path.key[1]) and not references(path.key[1]):
+        call = f"{'lookup_any' if path.key_is_array else 'lookup'}({path.key[0]}, {expressions.code(path.key[1], {})}, "
+    source = f"{function.module.bind(node.relation, 'relation')}.{call}state.context)"
+    pipe.plans.captures.append(function.compile("capture", source))
+    return f"state.captured[{len(pipe.plans.captures) - 1}]"
+
+
 def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit a scan of a relation in pg_catalog, information_schema or sys, whose rows are built on demand."""
     function, module = pipe.function, pipe.module
@@ -221,7 +233,8 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
     relation = module.bind(node.relation, "relation")
 
     inner = scope | _scanned(node, row)
-
+    if pipe.plans.cursor_relations is not None:
+        relation = _captured(pipe, node)
     if isinstance(node.path, VirtualPath) and node.path.key is not None:
         position, value = node.path.key
         method = "lookup_any" if node.path.key_is_array else "lookup"
@@ -310,12 +323,27 @@ def _checked_rows(pipe: Pipeline, call: logical.Expression, rows: str) -> str:
     return f"{pipe.module.bind(map, 'map')}({pipe.module.bind(partial, 'partial')}({check}), {rows})"
 
 
+def _rows_in_from(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
+    """Return `rows_of_call`. As in PostgreSQL, a repeated scan does not repeat a call without outer references."""
+    if not scope or not walk.is_volatile(call) or not references(call).isdisjoint(scope):
+        return rows_of_call(pipe, call, scope)
+
+    def push_all(inner: Pipeline, given: Scope) -> None:
+        with inner.function.loop("row", rows_of_call(inner, call, given)):
+            inner.function.push("(row,)")
+
+    module, kept = pipe.module, pipe.plans.frame_slot(pipe)[1]
+    name = pipe.sub_function("function", "rows", call, scope, push_all)[0]
+    pipe.function.line(f"{kept} = {kept} or {module.bind(CteRows, 'CteRows')}({name}, {module.new_memory_id()})")
+    return f"(row[0] for row in (yield from {kept}.complete(state)) or {kept}.all(state))"
+
+
 def produce_function_scan(
     pipe: Pipeline, node: logical.FunctionScan, scope: Scope, needed: Needed, consume: Consume
 ) -> None:
     """Emit FROM f(…): zip the functions' rows, pad shorter results with NULLs, and add WITH ORDINALITY."""
     function, module = pipe.function, pipe.module
-    calls = [_checked_rows(pipe, call, rows_of_call(pipe, call, scope)) for call in node.calls]
+    calls = [_checked_rows(pipe, call, _rows_in_from(pipe, call, scope)) for call in node.calls]
     widths = [
         len(call.columns) if isinstance(call, logical.SetReturningCall) and call.columns else 1 for call in node.calls
     ]
@@ -344,21 +372,31 @@ def produce_project_set(
 ) -> None:
     """Emit set-returning functions in the select list.
 
-    They advance in lockstep until the longest one ends; exhausted ones give NULL.
+    They advance in lockstep until the longest one ends; exhausted ones give NULL. As in PostgreSQL, the other volatile
+    expressions are computed in each step, including the last, which finds that no rows are left.
     """
     function, module = pipe.function, pipe.module
-    mine = produced_columns(node.input)
+    mine, stack = produced_columns(node.input), module.fresh("sets")
+    calls = [each for each in node.expressions if isinstance(each, logical.SetReturningCall)]
+    calls_routine = any(is_routine(call.proc_oid) for call in calls)
 
     def expand(inner: Scope) -> None:
         found = {identity: binding for identity, binding in inner.items() if identity not in mine}
         sets: list[tuple[int, str]] = []
+        volatile: dict[int, logical.Expression] = {}
         for column, expression in zip(node.columns, node.expressions, strict=True):
-            if isinstance(expression, logical.SetReturningCall):
+            if isinstance(expression, logical.SetReturningCall) and is_routine(expression.proc_oid):
+                codes = [pipe.code(argument, inner) for argument in expression.arguments]
+                rows = pipe.expressions.routine_call("rows_on_demand", expression, codes)
+                sets.append((column.id, f"{stack}.enter_context({module.bind(closing, 'closing')}({rows}))"))
+            elif isinstance(expression, logical.SetReturningCall):
                 rows = rows_of_call(pipe, expression, inner)
-                if expression.columns and not is_routine(expression.proc_oid):
+                if expression.columns:
                     record = module.bind(record_class_for(expression.columns), "record")
                     rows = f"{module.bind(map, 'map')}({record}, {rows})"
                 sets.append((column.id, rows))
+            elif walk.is_volatile(expression):
+                volatile[column.id] = expression
             elif column.id in needed:
                 found[column.id] = pipe.stored(expression, inner)
         row = module.fresh("r")
@@ -369,8 +407,16 @@ def produce_project_set(
             zipped = module.bind(zip_longest, "zip_longest")
             source = f"{zipped}({', '.join([code for _, code in sets])})"
             found |= row_bindings(row, [identity for identity, _ in sets])
-        with function.loop(row, source):
-            consume(found)
+        with ExitStack() as blocks:
+            if calls_routine:  # `loop` would read ahead.
+                blocks.enter_context(function.block(f"with {module.bind(ExitStack, 'ExitStack')}() as {stack}:"))
+                blocks.enter_context(function.block(f"for {row} in {source}:"))
+                function.counted_yield_point()
+            else:
+                blocks.enter_context(function.loop(row, source))
+            consume(found | {identity: pipe.stored(each, inner) for identity, each in volatile.items()})
+        for each in volatile.values():
+            function.line(pipe.code(each, inner))
 
     pipe.produce(node.input, scope, references(node.expressions), expand)
 

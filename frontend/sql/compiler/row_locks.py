@@ -48,6 +48,8 @@ def _produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, nee
                 f"{function.need('transaction')}.lock_row({binding.code}, {_ROW_LOCKS[target.strength]}, "
                 f"{target.wait!r}, {target.relation!r})"
             )
+            if pipe.plans.calls_routines:  # As in PostgreSQL, a row is left out if one of them has changed it.
+                call = f"not {pipe.reader()}.is_outdated({binding.code}) and {call}"
             locked.append(f"({binding.code} is None or {call})" if binding.nullable else call)
         with function.block(f"if {' and '.join(locked)}:"):
             consume(inner)

@@ -47,7 +47,7 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
     for _, call in calls:
         places = () if call.star else tuple([position(argument) for argument in call.arguments])
         condition = position(call.filter) if call.filter is not None else -1
-        plans.append(_call_plan(call, places, condition))
+        plans.append(_call_plan(call, node.frame, places, condition))
     rows, layout = module.fresh("rows"), dict[int, tuple[int, bool]]()
     window_order = SortOrder(itemgetter(1))
     function.line(f"{rows} = []")
@@ -101,13 +101,16 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
         consume(scope | pipe.unpack(row, layout) | row_bindings(results, [column.id for column, _ in calls]))
 
 
-def _call_plan(call: logical.WindowCall, places: tuple[int, ...], condition: int) -> WindowCallPlan:
+def _call_plan(
+    call: logical.WindowCall, frame: logical.WindowFrame, places: tuple[int, ...], condition: int
+) -> WindowCallPlan:
     if not call.aggregate:
         function = registry.WINDOWS.get(call.signature)
         if function is None:
             raise unsupported(f"window function {call.signature}")
         return WindowCallPlan(function, None, places, condition, False)
-    implementation = implementation_of(call)
+    is_moving = frame.start[0] != "unbounded_preceding" and walk.is_repeatable(call)
+    implementation = implementation_of(call, "moving window" if is_moving else "window")
     create: Any = implementation.create
     if implementation.typed:
         create = partial(create, argument_types=tuple([argument.type for argument in call.arguments]))

@@ -44,7 +44,7 @@ class CteRows:
     def all(self, state: ExecutionState) -> list[Any]:
         """Return all rows of the WITH query, running it on the first call.
 
-        This is only for small plans, which are compiled to ordinary functions instead of generators.
+        Call `complete` first, unless the plan is small and was compiled to ordinary functions instead of generators.
         """
         if self._function is not None:
             require_stack()

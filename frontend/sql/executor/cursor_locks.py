@@ -50,10 +50,11 @@ class CursorLocks:
                 present = [key for key in keys if key is not None]
                 if keys in rechecked or any(map(view.is_outdated, present)):
                     continue  # As in PostgreSQL, a row is left out if this transaction has changed it meanwhile.
+                newest, checked_at = None, transaction.snapshot
                 if (
                     skips
                     and _has_changed(view, transaction, present)
-                    and not (yield from self._newest(state, keys, recheck))
+                    and not (newest := (yield from self._newest(state, keys, recheck)))
                 ):
                     continue  # Locking a job that another worker has finished would make an enclosing statement retry.
                 if not state.context.routines.cursor_step(partial(self._lock, state, keys)):
@@ -63,7 +64,9 @@ class CursorLocks:
                     if any(state.context.routines.may_have_moved(key, view.snapshot) for key in gone):
                         raise concurrent_update("The row may have another primary key or partition now.")
                     rechecked.add(keys)
-                    yield (yield from self._newest(state, keys, recheck))
+                    if newest is None or view.store.changed(present, checked_at, transaction.snapshot):
+                        newest = yield from self._newest(state, keys, recheck)  # It repeats the select list's calls.
+                    yield newest
                 else:
                     yield [row]
             yield [] if isinstance(batch, list) else batch

@@ -51,6 +51,7 @@ class ExecutionState:
         processed: Rows inserted, updated or deleted by the top-level statement, for the command tag. For SELECT, the
             session counts the rows that it receives.
         frame: Slots that the plan creates for its own use (materialized WITH queries, memoized subqueries).
+        captured: The `CapturedRows` of each scan of a virtual relation. Only `compile_cursor` sets it.
         events: An `EventQueue` that outlasts this execution, as that of COPY does, or None.
         work_bytes_max: Memory that an operator may use before it spills to disk (work_mem).
         hash_bytes_max: The same for hash tables (work_mem times hash_mem_multiplier).
@@ -62,9 +63,11 @@ class ExecutionState:
     """
 
     __slots__ = (
-        "_kept", "constraints_deferred", "context", "cursor_view", "deferred", "events", "files", "frame",
+        "_kept", "captured", "constraints_deferred", "context", "cursor_view", "deferred", "events", "files", "frame",
         "hash_bytes_max", "instruments", "parameters", "processed", "reader", "transaction", "work_bytes_max",
     )  # fmt: skip
+
+    captured: list[Any]
 
     def __init__(
         self,

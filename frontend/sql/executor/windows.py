@@ -299,8 +299,9 @@ def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, 
         elif start < low or end < high or (start > low and not removes) or start >= high:
             accumulator, low, high = create(), start, start
         while low < start:
-            if keep is None or keep[low]:
-                accumulator.remove(*taken[low])
+            if (keep is None or keep[low]) and accumulator.remove(*taken[low]):  # The inverse function has given up.
+                accumulator, high = create(), start
+                break
             low += 1
             work += 1
         while high < end:

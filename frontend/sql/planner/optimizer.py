@@ -495,6 +495,8 @@ class Planner(JoinPlanner):
         wanted = self.wanted_rows(node)
         if not isinstance(source, logical.Sort):
             planned = self._partly(source, wanted)
+        elif isinstance(source, PresortedSort):
+            planned = self._others(source, self._partly(source.input, wanted))
         elif not node.with_ties:
             planned = self._sort(source, wanted)
         else:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.lookup import function_by_oid
 from frontend.errors import SqlError
+from frontend.evaluation.routines import CallUse
 from frontend.sql.binder.calls import concrete_type, convert_arguments
 from frontend.sql.binder.coercion import needs_no_conversion
 from frontend.sql.binder.operations import call
@@ -14,6 +15,7 @@ from frontend.sql.binder.resolution import Candidate
 from frontend.sql.compiler.row_writer import expression_function
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
+from frontend.sql.system_catalog.members import member_name
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -49,15 +51,52 @@ class _Accumulator:
         return self._state if self._final is None else self._final(self._context, self._state)
 
 
-def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
+class _MovingAccumulator(_Accumulator):
+    """The state of a window frame whose start moves, from which the inverse transition function removes rows."""
+
+    __slots__ = ("_count", "_initial", "_inverse")
+
+    def __init__(self, inverse: Callable[..., Any], *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._inverse, self._initial, self._count = inverse, (self._state, self._needs_first), 0
+
+    def add(self, *arguments: Any) -> None:
+        if self._is_strict and None in arguments:
+            return
+        super().add(*arguments)
+        self._count += 1
+        if self._state is None:
+            raise SqlError("22004", "moving-aggregate transition function must not return null")
+
+    def remove(self, *arguments: Any) -> bool:
+        """Remove a row. Return True if that is impossible, and the frame must be aggregated again."""
+        if self._is_strict and None in arguments:
+            return False
+        self._count -= 1
+        if not self._count:
+            self._state, self._needs_first = self._initial
+            return False
+        self._state = self._inverse(self._context, self._state, *arguments)
+        return self._state is None
+
+
+def compile_body(context: Context, routine: Routine, types: CallTypes, use: CallUse) -> Body:
     """Compile an aggregate into a function that returns a new accumulator.
 
     The checks of CREATE AGGREGATE are repeated: only now are the types concrete, and a function may have become strict.
     """
     binding, support, options = types.binding, dict(routine.support), dict(routine.options)
-    check_functions(context, {support[name] for name in ("sfunc", "finalfunc") if name in support}, routine.owner)
+    modifies = {mode for mode in ("", "m") if options.get(f"{mode}finalfunc_modify", "read_only") != "read_only"}
+    is_moving = use != "plain" and "minvfunc" in support and (use == "moving window" or modifies == {""})
+    mode = "m" if is_moving else ""
+    if use != "plain" and mode in modifies:
+        name = member_name(context.definitions, routine, context.search_path)
+        raise SqlError("0A000", f"aggregate function {name} does not support use as a window function")
+    support = {name: support[mode + name] for name in ("sfunc", "invfunc", "finalfunc") if mode + name in support}
+    options = {name: options[mode + name] for name in ("initcond", "finalfunc_extra") if mode + name in options}
+    check_functions(context, set(support.values()), routine.owner)
     given = [column.type for column in types.parameters]
-    state_type = concrete_type(binding, routine.signature, given, dict(routine.state_types)["stype"])
+    state_type = concrete_type(binding, routine.signature, given, dict(routine.state_types)[f"{mode}stype"])
     columns = [
         logical.ColumnRef(type=oid, collation=types.variable("", oid).collation, id=number)
         for number, oid in enumerate([state_type, *given])
@@ -87,4 +126,9 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     if is_strict and initial is None and not (given and needs_no_conversion(binding, given[0], state_type)):
         raise SqlError("42P13", f"aggregate {routine.oid} needs to have compatible input type and transition type")
     binding.check_literals()
+    if is_moving:
+        if function_by_oid(context.definitions, support["invfunc"]).is_strict != is_strict:
+            raise SqlError("42P13", "strictness of aggregate's forward and inverse transition functions must match")
+        inverse = compiled("invfunc", state_type, columns)
+        return lambda session, context, arguments: _MovingAccumulator(inverse, context, step, final, is_strict, initial)
     return lambda session, context, arguments: _Accumulator(context, step, final, is_strict, initial)

@@ -45,12 +45,15 @@ def compile_routine(context: Context, routine: Routine, site: CallSite, scope: i
         where = f'compilation of PL/pgSQL function "{routine.name}" near line 1'
         raise SqlError("0A000", "trigger functions can only be called as triggers", context=where)
     types = call_types(context, routine, site)
+    if routine.language == "plpgsql" and oids.ANYARRAY in site.argument_types:  # a column of pg_statistic
+        where = f'compilation of PL/pgSQL function "{routine.name}" near line 1'
+        raise SqlError("0A000", "PL/pgSQL functions cannot accept type anyarray", context=where)
     if routine.kind == "a":
-        return aggregates.compile_body(context, routine, types, scope)
+        return aggregates.compile_body(context, routine, types, site.use)
     if not routine.is_standard_body:
         require_standard(context, routine.body)
     if routine.language == "sql":
-        body = sql_functions.compile_body(context, routine, types, scope)
+        body = sql_functions.compile_body(context, routine, types, scope, site.use)
     else:
         body = plpgsql.compile_body(context, routine, types, scope, site)
     records = {

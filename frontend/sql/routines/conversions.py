@@ -17,6 +17,7 @@ from frontend.sql.binder.collations import derive, field_collations
 from frontend.sql.binder.expressions import field_at
 from frontend.sql.binder.types import Types
 from frontend.sql.binder.variables import fields_of, find_field, parameter_value
+from frontend.sql.functions.record_columns import checked_record
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.routines.sites import UnknownFields
@@ -235,6 +236,15 @@ class RowType:
             is_alike = all(item is None or base(given)[0] == base(wanted)[0] for item, given, wanted in fields)
             if not (is_alike and self._fits(row)):
                 raise unsupported("assigning a row of another type to NEW or OLD", hint="Cast it to the table's type.")
+        return row
+
+    def unrounded(self, context: Context, row: Any) -> Any:
+        """Return the record that an SQL function has selected. PostgreSQL checks its types (42804) but not modifiers.
+
+        Raise 0A000 if a modifier would change a value.
+        """
+        if checked_record(context, self.record.types, row) is not None and not self._fits(row):
+            raise unsupported("a record whose values do not fit the type modifiers of a column definition list")
         return row
 
     def _fits(self, row: Sequence[Any]) -> bool:

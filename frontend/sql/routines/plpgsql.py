@@ -34,7 +34,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
 from frontend.sql.parser.plpgsql import STACKED_ITEMS, parse_body
 from frontend.sql.plan import logical
-from frontend.sql.routines import conversions, row_variables, sites, statements
+from frontend.sql.routines import conversions, row_variables, sites, statements, trigger_rows
 from frontend.sql.routines.results import ALL, ON_DEMAND, WITHOUT_QUERIES
 from frontend.sql.routines.stack import PLACES
 from frontend.sql.system_catalog import registry
@@ -101,7 +101,10 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     layout = sites.Layout(columns, scope, conflict, site.relation, site.transition_tables)
     if relation is not None:
         types = types._replace(result=oids.RECORD, fields=types.binding.types.fields(columns[0].type))
-    return _Compiler(context, routine, body, types, layout).compile()
+    replaced: set[tree.Variable] = set()
+    compiled = _Compiler(context, routine, body, types, layout, replaced).compile()
+    # In a loop, a statement can run after an assignment that the first pass had not reached.
+    return _Compiler(context, routine, body, types, layout, replaced).compile() if replaced else compiled
 
 
 def _variable_columns(
@@ -197,8 +200,15 @@ class _Compiler:
     """Generates the function for one body. A method that returns a string returns the source of an expression."""
 
     def __init__(
-        self, context: Context, routine: Routine, body: tree.Body, types: CallTypes, layout: sites.Layout
+        self,
+        context: Context,
+        routine: Routine,
+        body: tree.Body,
+        types: CallTypes,
+        layout: sites.Layout,
+        replaced: set[tree.Variable],
     ) -> None:
+        self.replaced = replaced  # NEW and OLD, if the body assigns whole rows to them
         self.context, self.routine, self.body, self.types, self.layout = context, routine, body, types, layout
         self.module = Module(plain=True)
         self.function = Function(self.module, "routine", ["session", "context", "arguments"], "plain")
@@ -234,6 +244,8 @@ class _Compiler:
         self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
         self.line(f"{self.values(inputs)} = arguments")
         self.line(f"{self.found} = has_returned = False; count = jump = 0")
+        for variable in self.replaced:
+            self.line(f"assigned{variable.number} = None")
         if self.rows:
             self.line(f"row_scope, row_catalog = {self.layout.scope}, context.catalog")
         if routine.returns_set:
@@ -375,7 +387,8 @@ class _Compiler:
         """Emit the assignment of a value to one target, or of a row's fields to the targets."""
         site = statements.into(self.layout, targets, as_whole)
         if as_whole and self.is_trigger_row(targets[0]):
-            code = f"{self.name(self.row_type)}.unconverted(context, {code})"
+            self.replaced.add(targets[0].variable)
+            code = f"(assigned{targets[0].variable.number} := {self.name(self.row_type)}.unconverted(context, {code}))"
         self.set_all(
             site.variables, f"{self.name(site)}.apply(session, {self.values(site.variables)}, {code}, {type_code})"
         )
@@ -404,6 +417,10 @@ class _Compiler:
                 rows = self.values(self.rows)
                 self.line(f"{rows} = {self.call(row_variables.reshaped, 'context', 'row_catalog', types, rows)}")
                 self.line("row_scope, row_catalog = session.scope(), context.catalog")
+        for variable in self.replaced:
+            if used := trigger_rows.names_used(node, variable):
+                columns = [field.name for field in self.types.fields or ()]
+                self.line(self.call(trigger_rows.require_names, f"assigned{variable.number}", columns, used))
         _STATEMENTS[type(node)](self, node)
         self.at(outer)
 

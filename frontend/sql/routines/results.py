@@ -14,6 +14,9 @@ ALL = -1
 ON_DEMAND = -2
 """Like `ALL`, except that a query with side effects computes its rows through `Result.fetch`."""
 
+ONE_BY_ONE = -3
+"""Like `ON_DEMAND`, for an SQL function in a select list. Its query is not among the session's cursors."""
+
 
 class Result(NamedTuple):
     """The outcome of a statement.

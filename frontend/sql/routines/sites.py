@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 VARIANTS_MAX = 16
 """The number of scopes and record classes for which a site keeps code."""
 
-_PLANNED = (ast.Select, ast.Insert, ast.Update, ast.Delete, ast.Merge)
+PLANNED = (ast.Select, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 
 Values = Sequence[Any]
 Finish = Callable[[binder.Query, logical.Expression], logical.Expression]
@@ -71,6 +71,9 @@ class Session(Protocol):
 
     def scope(self) -> int:
         """Return a number that is equal exactly for sessions with the same name resolution and privileges."""
+
+    def own_changes(self) -> object:
+        """Return a value that changes when this session changes a setting or the schema."""
 
     def parse(self, text: str) -> list[Parsed]: ...
 
@@ -237,7 +240,7 @@ class Query(Site):
         self.node = ast.query_of_call(node) if isinstance(node, ast.Call) and self._is_call else node
         self.text = sql.text
         self.rows_max = rows_max
-        self.is_planned = isinstance(node, _PLANNED)
+        self.is_planned = isinstance(node, PLANNED)
         self._described = described or f'SQL statement "{sql.text}"'
 
     def run(self, session: Session, values: Values) -> Result:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
+from frontend.evaluation.routines import CallUse
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql import binder
 from frontend.sql.binder.coercion import can_coerce, coerce_to, unknown_to_text
@@ -21,7 +22,7 @@ from frontend.sql.parser.statements import parse, parse_standard_body
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk
 from frontend.sql.routines import conversions, sites
-from frontend.sql.routines.results import ALL, WITHOUT_QUERIES, Result
+from frontend.sql.routines.results import ALL, ONE_BY_ONE, WITHOUT_QUERIES, Result
 from frontend.sql.routines.signatures import Body, CallTypes
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
@@ -83,6 +84,14 @@ def validate(context: Context, routine: Routine, types: CallTypes) -> None:
     level = Query(types.binding)
     if bound is None or not (bound.columns or bound.command == "SELECT"):
         raise _mismatch(level, types.result, _NO_RESULT)
+    values = bound.plan.expressions if isinstance(bound.plan, logical.Project) else ()
+    is_record = [each.type for each in values] == [oids.RECORD] and types.binding.types.fields(types.result)
+    if is_record and isinstance(values[0], logical.RowConstructor | logical.Call):
+        try:
+            coerce_to(binding, values[0], types.result, -1, "a")
+        except SqlError as error:  # Only ROW(…) with the right fields can be cast.
+            error.position = None
+            raise
     try:
         result_of(routine.kind, types.result, types.fields, level, [reference(each) for each in bound.plan.columns])
     except sites.UnknownFields:
@@ -142,33 +151,47 @@ def _mismatch(query: Query, result: int, detail: str) -> SqlError:
     return SqlError("42P13", message, detail=detail)
 
 
-def _require_same_names(context: Context, query: sites.Query, arguments: Sequence[Any], path: Sequence[str]) -> None:
-    """Raise 0A000 if a statement has other relations or functions under `path`, with which its function began.
-
-    PostgreSQL resolves the names of all statements before it runs the first.
-    """
-    meanings, variables = [], query.binder_variables(arguments)
-    for each in () if variables.is_stored else (path, context.search_path):
-        binding = StatementBinding(context.definitions, each, registry, context, variables=variables)
-        try:
-            binder.bind_statement(binding, query.node)
-        except SqlError as error:
-            query.locate(error)
-            raise
-        meanings.append((binding.relations, binding.functions))
-    if meanings[:1] != meanings[1:]:
-        raise unsupported("a change of search_path that affects a later statement of an SQL function")
+def _meaning(context: Context, query: sites.Query, arguments: Sequence[Any]) -> set[object]:
+    """Bind a statement, and return the tables, functions, constants and result types that it has now."""
+    has_query = ast.CreateTable, ast.CreateMaterializedView, ast.DeclareCursor
+    node = query.node.query if isinstance(query.node, has_query) else query.node
+    if not isinstance(node, sites.PLANNED):
+        return set()
+    variables = query.binder_variables(arguments)
+    binding = StatementBinding(context.definitions, context.search_path, registry, context, variables=variables)
+    try:
+        plan = binder.bind_statement(binding, node).plan
+    except SqlError as error:
+        query.locate(error)
+        raise
+    found: set[object] = {tuple([column.type for column in plan.columns])}
+    for item in walk(plan, logical.WriteTarget):
+        match item:
+            case logical.Scan() | logical.PartitionedScan():
+                found.add(item.table.oid)
+            case logical.Insert() | logical.Update() | logical.Delete() | logical.Merge():
+                found.add(item.target.table.oid)
+            case logical.Call() | logical.SetReturningCall() | logical.AggregateCall() | logical.WindowCall():
+                found.add(item.proc_oid)
+            case logical.Constant() if item.value is not None and not binding.literal_context.is_time_dependent:
+                found.add(repr(item.value))
+    return found
 
 
 class _SqlFunction:
     """The compiled body of an SQL function or procedure."""
 
-    def __init__(self, routine: Routine, types: CallTypes, scope: int) -> None:
+    def __init__(self, routine: Routine, types: CallTypes, scope: int, use: CallUse) -> None:
         self._queries = queries_of(routine, types, scope, is_stored=routine.is_standard_body)
+        if use == "select list" and types.result != oids.VOID and self._queries:
+            self._queries[-1].rows_max = ONE_BY_ONE
+        self._later = self._queries[1:]
+        self._meanings: dict[sites.Query, set[object]] = {}
         self._name, self._returns_set, self._result = routine.name, routine.returns_set, types.result
         self._takes_any = types.result == oids.RECORD and types.fields is None
-        has_callers_types = routine.is_security_definer and types.result == oids.RECORD and routine.kind != "p"
-        has_callers_types &= len(routine.outputs) < 2
+        is_record = types.result == oids.RECORD and routine.kind != "p"
+        self._row_type = conversions.RowType(types.fields) if is_record and types.fields else None
+        has_callers_types = routine.is_security_definer and is_record and len(routine.outputs) < 2
 
         def finish(query: Query, values: list[logical.Expression]) -> logical.Expression:
             value = result_of(routine.kind, types.result, types.fields, query, values)
@@ -189,19 +212,22 @@ class _SqlFunction:
 
     def run(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
         result = Result([], 0, None)
-        path = context.search_path if len(self._queries) > 1 else None
+        before = self._later and self._start(session, context, arguments)
         for query in self._queries:
-            if path is not None and query.is_planned and context.search_path != path:
-                _require_same_names(context, query, arguments, path)
+            if before and session.own_changes() != before:
+                self._require_same_meaning(session, query, arguments)
             result = query.run(session, arguments)
         if self._result == oids.VOID:
             return [] if self._returns_set else None
-        rows, _, record, _ = result
+        record, fetch = result.record, result.fetch
+        rows = result.rows if fetch is None else self._fetched(fetch(False))
         if record is None:
             raise _mismatch(
                 self._value.new_query(context, self._value.binder_variables(None)), self._result, _NO_RESULT
             )
         if len(record.types) == 1 and not (self._takes_any and not Types(context.catalog).is_row(record.types[0])):
+            if (row_type := self._row_type) and Types(context.catalog).is_row(record.types[0]):
+                rows = ((row_type.unrounded(context, row[0]),) for row in rows)
             values = (self._value.apply(session, (), row[0], record.types[0]) for row in rows)
         elif self._takes_any:
             values = (record(row) for row in rows)
@@ -209,24 +235,47 @@ class _SqlFunction:
             values = (self._row.apply(session, (), record(row), oids.RECORD) for row in rows)
         if not self._returns_set:
             return next(values, None)
+        if fetch is not None:
+            return values
         store = session.new_rows()
         store.extend(values)
         return store.rows
+
+    def _fetched(self, rows: Iterator[Any]) -> Iterator[Any]:
+        yield from rows  # This frame gives errors and notices their CONTEXT.
+
+    def _start(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> object:
+        """Bind the later statements before the first one runs, as PostgreSQL does, and return `own_changes`."""
+        if not self._meanings:
+            try:
+                self._meanings = {query: _meaning(context, query, arguments) for query in self._later}
+            except SqlError as error:
+                error.context = f'SQL function "{self._name}" during startup'
+                raise
+        return session.own_changes()
+
+    def _require_same_meaning(self, session: sites.Session, query: sites.Query, arguments: Sequence[Any]) -> None:
+        key = "checked", session.scope()
+        if key not in query.compiled:
+            if _meaning(session.context, query, arguments) != self._meanings[query]:
+                what = "DDL or a setting such as search_path that affects a later statement of an SQL function"
+                raise unsupported(what, hint="Write the function in PL/pgSQL, or give it a SET clause.")
+            query.keep(key, True)
 
     def evaluate(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
         assert self.expression is not None
         return self.expression.evaluate(session, arguments)
 
     def context_line(self, error: SqlError) -> str:
-        return f'SQL function "{self._name}" statement 1'
+        return f'SQL function "{self._name}" statement {len(self._queries)}'
 
 
-STATEMENT_METHODS.add(_SqlFunction.evaluate)
+STATEMENT_METHODS.add(_SqlFunction.evaluate, _SqlFunction._fetched)
 
 
-def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
+def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int, use: CallUse) -> Body:
     """Compile an SQL function or procedure. Its statements are bound when they first run."""
-    function = _SqlFunction(routine, types, scope)
+    function = _SqlFunction(routine, types, scope, use)
     if (expression := function.expression) is not None:
         try:
             query = expression.new_query(context, expression.binder_variables(None))

@@ -1,7 +1,6 @@
 """CREATE [OR REPLACE] AGGREGATE.
 
-An aggregate is computed from its transition and final functions alone. The options for partial and moving aggregation
-only offer faster ways to the same result, so they are checked and kept for the catalogs, but not used.
+Plans are never parallel, so the options for partial aggregation are only checked and kept for the catalogs.
 """
 
 from __future__ import annotations
@@ -171,7 +170,7 @@ def _support_function(
         proc = next((each for each in procs if candidate and each.oid == candidate.proc.oid), None)
     else:
         procs.sort(key=lambda proc: proc.argument_types != tuple(given))
-        proc = next((each for each in procs if all(map(_accepts, each.argument_types, given))), None)
+        proc = next((each for each in procs if _accepts(binding, each.argument_types, given)), None)
     if proc is None or proc.kind != "f":
         raise SqlError("42883", f"function {shown} does not exist")
     if proc.returns_set:
@@ -192,5 +191,12 @@ def _support_function(
     return proc, result
 
 
-def _accepts(declared: int, given: int) -> bool:
-    return declared == given or declared in POLYMORPHIC or declared == oids.ANY
+def _accepts(binding: StatementBinding, declared: Sequence[int], given: Sequence[int]) -> bool:
+    """Check whether a function takes the types `given`, whatever the polymorphic ones among them stand for."""
+    others = {wanted for wanted, oid in zip(declared, given, strict=True) if wanted not in (oid, oids.ANY)}
+    if others:
+        try:
+            unify(binding, given, declared, oids.VOID, deciding=True)
+        except SqlError:
+            return False
+    return others <= POLYMORPHIC
