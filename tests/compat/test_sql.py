@@ -29,6 +29,7 @@ WITH_OIDS = (
     "geometry_domains",
     "json_to_types",
     "nested_assignments",
+    "record_fields",
 )
 """Scripts whose binary results contain OIDs of user-defined types, which differ between servers.
 

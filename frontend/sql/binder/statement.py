@@ -257,7 +257,6 @@ class StatementBinding:
         self.lifted = lifted
         self._untyped_uses: list[int] = []
         self.types = Types(catalog)
-        # Use a domain's base type, so that its constraints are checked where the value is used, even for NULL.
         self.parameters = [0 if oid == oids.UNKNOWN else oid for oid in parameter_types]
         self.relations: dict[int, int] = {}
         self.writes = False
