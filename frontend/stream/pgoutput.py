@@ -25,7 +25,7 @@ from frontend.stream.changes import Change, Message, Operation, Part, Row
 from frontend.stream.cursors import format_lsn
 from frontend.stream.privileges import Permission, without_unchecked_rows
 from frontend.stream.publications import Filter, Publications, PublishedTable
-from frontend.stream.relations import OMITTED, PartialRow, StreamedRelation
+from frontend.stream.relations import OMITTED, PartialRow, StreamedRelation, identity_columns
 from frontend.stream.text import value_encoder
 from frontend.wire.codec.messages import notice_response
 from frontend.wire.codec.row_encoder import TupleEncoder, compile_tuple_encoder
@@ -194,12 +194,13 @@ class PgOutput:
 
     def _relation(self, part: Part, relation: StreamedRelation, numbers: tuple[int, ...]) -> bytes:
         schema = b"" if relation.schema == "pg_catalog" else relation.schema.encode()
-        identity = b"f" if relation.is_full else relation.table.replica_identity.encode()
+        is_full = _is_full(relation, numbers)
+        identity = b"f" if is_full else relation.table.replica_identity.encode()
         parts = [_RELATION(b"R", relation.oid), schema, b"\0", relation.name.encode(), b"\0"]
         parts.append(_IDENTITY_AND_COUNT(identity, len(numbers)))
         for number in numbers:
             column = relation.table.columns[number - 1]
-            flag = b"\1" if number in relation.identity else b"\0"
+            flag = b"\1" if is_full or number in relation.identity else b"\0"
             parts += [flag, column.name.encode(), b"\0", _COLUMN(column.type, column.typmod)]
         time = part.commit_ts - POSTGRES_EPOCH_US
         return _types(relation, numbers, time) + _framed(0, time, b"".join(parts))
@@ -216,9 +217,13 @@ class PgOutput:
         return chosen
 
     def compares_rows(self, catalog: Catalog) -> bool:
-        """Check whether updates need before-images: for a row filter, or for the replica identity of an ancestor."""
+        """Check whether updates need before-images: for a row filter, or for an identity other than the table's."""
         found = filter(None, map(catalog.publication, self._names))
-        return any(each.via_root or any(entry.filter for entry in each.tables) for each in found)
+        return any(
+            each.via_root
+            or any(entry.filter or _omits_identity(catalog, entry.table, entry.columns) for entry in each.tables)
+            for each in found
+        )
 
     def _encode(self, part: Part) -> Encoded:
         """Encode a transaction part. Hot path: called once per transaction and set of publications."""
@@ -361,10 +366,11 @@ class PgOutput:
         oid = relation.oid
         if operation == INSERT:
             return _CHANGE(b"I", oid, b"N") + encode(after or ())
+        is_full = _is_full(relation, table.columns)
         if operation == DELETE:
-            return _old(b"D", relation, encode, before)
-        if before is not None and (relation.is_full or _moved(relation, before, after or ())):
-            return _old(b"U", relation, encode, before) + b"N" + encode(after or ())
+            return _old(b"D", relation, encode, before, is_full)
+        if before is not None and (is_full or _moved(relation, before, after or ())):
+            return _old(b"U", relation, encode, before, is_full) + b"N" + encode(after or ())
         return _CHANGE(b"U", oid, b"N") + encode(after or ())
 
     def _tuples(self, relation: StreamedRelation, numbers: tuple[int, ...], catalog: Catalog) -> TupleEncoder:
@@ -421,10 +427,24 @@ def _message(lsn: int, time: int, message: Message) -> bytes:
     return _framed(lsn, time, head + message.content)
 
 
-def _old(operation: bytes, relation: StreamedRelation, encode: TupleEncoder, before: Row | None) -> bytes:
+def _is_full(relation: StreamedRelation, published: tuple[int, ...]) -> bool:
+    """Check whether old rows are sent whole. With only a part of the key, a subscriber could change the wrong row."""
+    return relation.is_full or not all(map(published.__contains__, relation.identity))
+
+
+def _omits_identity(catalog: Catalog, oid: int, columns: tuple[int, ...] | None) -> bool:
+    if not columns:
+        return False
+    table = catalog.table(oid)
+    return not set(identity_columns(table, catalog.indexes_of(table))) <= set(columns)
+
+
+def _old(
+    operation: bytes, relation: StreamedRelation, encode: TupleEncoder, before: Row | None, is_full: bool
+) -> bytes:
     """Encode the start of an Update or Delete message: the whole old row, or only its replica identity."""
     row = before or ()
-    if relation.is_full:
+    if is_full:
         return _CHANGE(operation, relation.oid, b"O") + encode(row)
     identity = relation.identity
     return _CHANGE(operation, relation.oid, b"K") + encode(

@@ -105,7 +105,7 @@ class StreamedRelation:
         self.columns: tuple[Column, ...] = tuple([column for column in table.columns if not column.dropped])
         indexes = catalog.indexes_of(table)
         self.key_prefix = keys.prefix(table.storage, next((index.index_id for index in indexes if index.primary), 0))
-        identity = _identity(table, indexes)
+        identity = identity_columns(table, indexes)
         self.is_full = not identity
         self.identity = identity or tuple([column.number for column in self.columns])
         secondary = [index for index in indexes if (index.unique or index.operators) and not index.holds_rows]
@@ -168,7 +168,7 @@ class StreamedRelation:
         return self.table.name
 
 
-def _identity(table: Table, indexes: list[Index]) -> tuple[int, ...]:
+def identity_columns(table: Table, indexes: list[Index]) -> tuple[int, ...]:
     """Return the attribute numbers of the replica identity index, or () if no index serves as the identity."""
     kind = table.replica_identity
     for index in indexes:

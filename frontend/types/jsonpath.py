@@ -21,6 +21,7 @@ from frontend.types.characters import decode_utf8
 from frontend.types.interface import BinaryReader, TypeBehavior, invalid_syntax
 from frontend.types.json_types import JsonNumber, dump_json
 from frontend.types.numeric import format_numeric, parse_numeric
+from frontend.types.regular_expressions import Flags, compile_expression
 
 LAST_LEVEL = 2**32 - 1
 COMPARISONS = ("==", "!=", "<", "<=", ">", ">=")
@@ -341,8 +342,22 @@ def _text(node: Node, outer_priority: int = -1) -> str:
     return f"({text})" if priority <= outer_priority else text
 
 
+def _check_patterns(part: object) -> None:
+    """Raise 2201B for an invalid pattern of like_regex. One that is only unsupported can be stored."""
+    if isinstance(part, Node) and part.kind == "like_regex" and "q" not in part.parts[2]:
+        try:
+            compile_expression(part.parts[1], Flags(False))
+        except SqlError as error:
+            if error.sqlstate != "0A000":
+                raise
+    if isinstance(part, tuple):
+        for each in part.parts if isinstance(part, Node) else part:
+            _check_patterns(each)
+
+
 def _input(text: str, typmod: int, context: Context) -> str:
     is_lax, root = parse_path(text)
+    _check_patterns(root)
     return ("" if is_lax else "strict ") + _text(root, 6)
 
 

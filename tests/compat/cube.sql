@@ -23,6 +23,8 @@ select id from c where v > '(1,2)' order by 1;
 select '(1),(3)'::cube < '(2,1),(2,2)', '(1)'::cube < '(1,-1)', '(1,NaN)'::cube < '(2,1)';
 -- diverges: PostgreSQL's order is not transitive here, so the comparison is refused
 select '(1),(3)'::cube < '(1,1),(2,2)';
+-- diverges: in PostgreSQL NaN equals every number, so the comparison is refused
+select '(NaN)'::cube = '(1)';
 create index on c using hash (v);
 create index on c using gin (v);
 create index on c using spgist (v);

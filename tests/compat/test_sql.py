@@ -49,3 +49,9 @@ def test_script(boreal: Server, oracle: Oracle, script: Path, mode: str) -> None
         mode = "extended"
     found = differences(script, boreal.dsn, oracle.dsn, mode)
     assert not found, "\n".join([f"{len(found)} differences", *found])
+
+
+def test_copy_freeze(boreal: Server, oracle: Oracle) -> None:
+    """In the extended protocol, PostgreSQL ends the connection after these errors."""
+    found = differences(Path(__file__).with_name("copy_freeze.sql"), boreal.dsn, oracle.dsn, "simple")
+    assert not found, "\n".join(found)

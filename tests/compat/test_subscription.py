@@ -185,6 +185,22 @@ def test_every_type(pair: Pair) -> None:
     pair.wait_until_equal("types")
 
 
+def test_column_list_with_part_of_the_key(pair: Pair) -> None:
+    """PostgreSQL refuses these writes. Boreal identifies the rows by all published columns."""
+    pair.ours.execute("create table part (a int, b int, v int, primary key (a, b))")
+    pair.ours.execute("create publication part for table part (a, v)")
+    pair.theirs.execute("create table part (a int, v int)")
+    pair.both("create view published as select a, v from part")
+    pair.subscribe("part", "part", "with (copy_data = false)")
+    pair.ours.execute("insert into part values (1, 1, 1), (1, 2, 2), (1, 3, 3)")
+    pair.ours.execute("update part set v = 5 where b = 2")
+    pair.ours.execute("delete from part where b = 3")
+    pair.wait_until_equal("published")
+    pair.theirs.execute("drop subscription part")
+    pair.ours.execute("drop publication part")
+    pair.both("drop table part cascade")
+
+
 CHANGES = """
 insert into m select g, 'e' || g, g from generate_series(1, 9) g
 begin; update m set email = null where id = 1; update m set email = 'e1' where id = 2; \

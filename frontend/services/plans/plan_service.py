@@ -480,13 +480,15 @@ class PlanService:
             return True
         return Types(context.catalog).row_relation(oid) is not None
 
-    def plan_cast(self, context: PlanningContext, expression: ast.Expression, type_oid: int) -> PlannedStatement:
-        """Plan a column-free expression that is cast to a type, as needed for an argument of EXECUTE."""
+    def plan_cast(
+        self, context: PlanningContext, expression: ast.Expression, type_oid: int, number: int
+    ) -> PlannedStatement:
+        """Plan the argument of EXECUTE for parameter `number`, with an assignment cast to its type."""
         if is_known_type(type_oid):
             name = ast.TypeName(["pg_catalog", type_by_oid(type_oid).name])
         else:
             name = parse_type(Types(context.catalog).written(type_oid))
-        cast = ast.Cast(operand=expression, type=name)
+        cast = ast.Cast(operand=expression, type=name, parameter=number)
         return self.plan_inner(context, ast.Select(targets=[ast.Target(expression=cast)]), NO_ARGUMENTS)
 
 

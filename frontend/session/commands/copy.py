@@ -227,6 +227,20 @@ def _chosen_columns(relation: Table, names: Sequence[str]) -> list[TableColumn]:
     return chosen
 
 
+def _check_freeze(client: Client, table: Table) -> None:
+    """Raise 0A000 or 55000 unless the table got its storage in the current subtransaction."""
+    if table.partition_key is not None:
+        raise SqlError("0A000", "cannot perform COPY FREEZE on a partitioned table")
+    if (draft := client.block.draft) is not None:
+        savepoints = client.block.savepoints.stack
+        mark = savepoints[-1].draft if savepoints else None
+        before = (draft.mark().base if mark is None else mark.catalog).objects.get(table.oid)
+        if before is None or (isinstance(before, Table) and before.storage != table.storage):
+            return
+    reason = "the table was not created or truncated in the current subtransaction"
+    raise SqlError("55000", f"cannot perform COPY FREEZE because {reason}")
+
+
 def _prepared(
     client: Client, node: ast.Copy
 ) -> Generator[Signal, None, tuple[CopyOptions, Recoder | None, Decoder[Row], _Inserter]]:
@@ -240,6 +254,8 @@ def _prepared(
     client.block.current().begin_dml()
     names = [column.name for column in columns]
     options, recoder = _options(node, names, table, client.context.get_setting("client_encoding"))
+    if any(option.name == "freeze" and boolean_option("freeze", option.value) for option in node.options):
+        _check_freeze(client, table)
     without_default = [column.name for column in columns if column.default is None and not column.identity]
     decoder = make_decoder(options, names, without_default)
     yield TICK

@@ -344,15 +344,15 @@ def _execute_plan(client: Client, prepared: PreparedStatement, node: ast.Execute
 def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> list[Any]:
     _check_arguments(node, len(prepared.parameters))
     return [
-        _value(client, argument, client.runner.execution(()), oid)
-        for argument, oid in zip(node.arguments, prepared.parameters, strict=True)
+        _value(client, argument, client.runner.execution(()), oid, number)
+        for number, (argument, oid) in enumerate(zip(node.arguments, prepared.parameters, strict=True), 1)
     ]
 
 
-def _value(client: Client, argument: ast.Expression, state: ExecutionState, type_oid: int) -> Any:
+def _value(client: Client, argument: ast.Expression, state: ExecutionState, type_oid: int, number: int) -> Any:
     """Evaluate an argument of EXECUTE, cast to the parameter's type. Raise 0A000 if it has a subquery."""
     type_oid, typmod = Types(client.context.catalog).base(type_oid)  # The statement's plan checks a domain.
-    planned = client.services.planner.plan_cast(client.context, argument, type_oid)
+    planned = client.services.planner.plan_cast(client.context, argument, type_oid, number)
     if any(isinstance(node, ast.Select) for node in nodes(argument)):  # `Runner.transaction_for` has not admitted it.
         raise SqlError("0A000", "cannot use subquery in EXECUTE parameter")
     value = planned.compiled.run_inline(state)[0][0]
@@ -378,7 +378,7 @@ def _begin_as_of(
     """
     types = as_of.parameter_types(client.context, query.as_of, prepared.parameters or prepared.declared)
     given = {
-        number: _value(client, node.arguments[number - 1], as_of.standalone_execution(client.context, ()), oid)
+        number: _value(client, node.arguments[number - 1], as_of.standalone_execution(client.context, ()), oid, number)
         for number, oid in types.items()
         if number <= len(node.arguments)
     }
@@ -389,8 +389,8 @@ def _begin_as_of(
     assert planned is not None
     _check_arguments(node, len(planned.parameters))
     values = [
-        _value(client, argument, as_of.standalone_execution(client.context, ()), oid)
-        for argument, oid in zip(node.arguments, planned.parameters, strict=True)
+        _value(client, argument, as_of.standalone_execution(client.context, ()), oid, number)
+        for number, (argument, oid) in enumerate(zip(node.arguments, planned.parameters, strict=True), 1)
     ]
     return client.statements.plan(prepared) or planned, values  # An argument may have changed the role.
 

@@ -88,6 +88,8 @@ class Limits:
         self._transaction_timer, transaction = None, block.transaction
         if not self._settings.amount("transaction_timeout"):  # The running statement has turned it off.
             return
+        if block.state.status == "E" and not block.savepoints:  # It can only be rolled back.
+            return
         is_open = transaction is not None or block.state.in_block or self._tasks.running
         if is_open and not (transaction is not None and transaction.proposed):  # The client must learn the outcome.
             message = "terminating connection due to transaction timeout"

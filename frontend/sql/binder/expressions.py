@@ -282,14 +282,18 @@ def bind_cast(query: Query, node: ast.Cast) -> logical.Expression:
     binding = query.binding
     target, typmod = binding.types.resolve(node.type, binding.search_path)
     operand_node = node.operand
-    if isinstance(operand_node, ast.ArrayConstructor) and binding.types.element(target):
+    if isinstance(operand_node, ast.ArrayConstructor) and binding.types.element(target) and not node.parameter:
         operand = bind_array(query, operand_node, binding.types.base(target)[0], typmod)
         if operand.type == target:
             return operand
     else:
         operand = bind(query, operand_node)
     place = node.position if operand.type == oids.RECORD else leftmost(node.position, [operand])
-    result = coerce_to(binding, operand, target, typmod, "e", place)
+    result = coerce_to(binding, operand, target, typmod, "a" if node.parameter else "e", place)
+    if result is None and node.parameter:
+        given, wanted = binding.types.name(operand.type), binding.types.name(target)
+        message = f"parameter ${node.parameter} of type {given} cannot be coerced to the expected type {wanted}"
+        raise SqlError("42804", message, hint="You will need to rewrite or cast the expression.", position=place)
     if result is None:
         raise cannot_cast(binding, operand.type, target, node.position or node.type.position)
     return result

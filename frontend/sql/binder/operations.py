@@ -199,7 +199,11 @@ def require_equality(binding: StatementBinding, oid: int, position: int) -> None
     inner = oid
     while element and types.fact(inner).length == -1 and inner not in (oids.INT2VECTOR, oids.OIDVECTOR):
         inner, element = element, types.element(element)
-    if has_bad_field or types.base(inner)[0] in UNEQUAL or find_operator(binding, "=", inner, inner) is None:
+    if (
+        has_bad_field
+        or types.base(inner)[0] in (*UNEQUAL, oids.ANYARRAY)
+        or find_operator(binding, "=", inner, inner) is None
+    ):
         raise SqlError(
             "42883",
             f"could not identify an equality operator for type {binding.types.name(oid)}",

@@ -84,12 +84,15 @@ def resolve_operator(
     Raises 42883 if there is no match and 42725 if the match is ambiguous.
     """
     result = None
-    if binding.catalog.extensions and schema is None:
+    if binding.catalog.extensions and schema is None and _uses_path(binding):
         result = _operator_in_path(binding, name, left, right, position)
         if result is not None and not binding.follows_path:
             _warn_of_path(binding, name, result, find_operator(binding, name, left, right, position))
             result = None
-    if result is None and (schema in (None, "pg_catalog") or binding.catalog.extensions):
+        # The statements of `boreal import` and sys.undo_sql compare keys under any search path.
+        if result is None and (name == "=" or not binding.follows_path):
+            result = find_operator(binding, name, left, right, position)
+    elif schema in (None, "pg_catalog") or binding.catalog.extensions:
         result = find_operator(binding, name, left, right, position, schema)
     if result is None:
         types = binding.types
@@ -116,13 +119,15 @@ def _warn_of_path(
         binding.context.notice("01000", message, severity="WARNING", hint="Cast the operands to use another operator.")
 
 
+def _uses_path(binding: StatementBinding) -> bool:
+    is_stored = binding.view_depth or (binding.variables and binding.variables.is_stored)
+    return not is_stored and (binding.follows_path or binding.warns_of_path)
+
+
 def _operator_in_path(
     binding: StatementBinding, name: str, left: int, right: int, position: int
 ) -> ResolvedOperator | None:
-    """Return the operator that the search path selects, or None if there is none or the text is a stored definition."""
-    is_stored = binding.view_depth or (binding.variables and binding.variables.is_stored)
-    if is_stored or not (binding.follows_path or binding.warns_of_path):
-        return None
+    """Return the operator that the search path selects, or None if there is none."""
     keys = extension_operators(binding.catalog, name, None)
     visible = [key for key in keys if schema_of(binding.catalog, key) in binding.search_path]
     return find_operator(binding, name, left, right, position, among=(name, *visible))

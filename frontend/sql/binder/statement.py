@@ -216,7 +216,7 @@ class StatementBinding:
             bound. None means the session's current role. It changes inside views (`inside_view`).
         collations: The collation of each column, by id. A column that is not listed has that of its type.
         common_table: The innermost WITH query whose text is being bound, or None.
-        follows_path: Operators in the search path hide those of extensions outside it, except in stored text. False for
+        follows_path: The operators of extensions outside the search path are hidden, except in stored text. False for
             text that will be stored, because that does not record the schemas of operators.
         warns_of_path: The text is a new definition, and has had no warning yet that it does not follow the path.
         functions: The pg_proc OIDs of all functions that the statement calls.

@@ -83,7 +83,11 @@ class Types:
             return fact
         record = self._catalog.user_type(oid)
         if record is not None:
-            return self._made(record) if record.oid == oid else _array_fact(record)
+            return (
+                self._made(record)
+                if record.oid == oid
+                else _array_fact(record, self.array_name(record.schema, record.name))
+            )
         relation = self._catalog.relation_of_type(oid)
         if relation is None:
             if oid == type_oids.LTXTQUERY_OID:  # An earlier release installed ltree without this type.
@@ -92,7 +96,7 @@ class Types:
         is_row = relation.type == oid
         return pg_type_rows()[oids.RECORD if is_row else oids.RECORDARRAY]._replace(
             oid=oid,
-            name=relation.name if is_row else "_" + relation.name,
+            name=relation.name if is_row else self.array_name(relation.schema, relation.name),
             kind="c" if is_row else "b",
             category="C" if is_row else "A",
             relation=relation.oid if is_row else 0,
@@ -334,11 +338,22 @@ class Types:
             if record is not None and not (is_call and len(names) == 1 and record is self._catalog.temporary_schema):
                 found = self._named(record.oid, name)
                 if not found and name.startswith("_"):
-                    element = self._named(record.oid, name[1:])
+                    stem = name[1:].rpartition("_")[0]
+                    element = self._named(record.oid, stem if self.array_name(record.oid, stem) == name else name[1:])
                     found = self.array(element) if element else 0
                 if found:
                     return found
         return None
+
+    def array_name(self, schema: int, name: str) -> str:
+        """Return the name of the array type of `t`: `_t`, or if that is taken, the first free one of `_t_1`, `_t_2`…"""
+        number = 0
+        while True:
+            suffix = f"_{number}" if number else ""
+            array = f"_{name}".encode()[: 63 - len(suffix)].decode(errors="ignore") + suffix
+            if not self._named(schema, array) and not (number and self._named(schema, array[1:])):
+                return array
+            number += 1
 
     def _named(self, schema: int, name: str) -> int:
         """Return the OID of the user-defined type or row type with this name in a schema, or 0."""
@@ -451,12 +466,12 @@ def _enum_fact(record: EnumType) -> PgTypeRow:
     )
 
 
-def _array_fact(record: UserType) -> PgTypeRow:
+def _array_fact(record: UserType, name: str) -> PgTypeRow:
     array = pg_type_rows()[oids.TEXTARRAY]
     oid = type_oids.array_of(record.oid)
     is_citext = record.oid == type_oids.CITEXT_OID
     collation = record.collation if isinstance(record, Domain) else DEFAULT_COLLATION if is_citext else 0
-    return array._replace(oid=oid, name="_" + record.name, element=record.oid, collation=collation, has_modifier=False)
+    return array._replace(oid=oid, name=name, element=record.oid, collation=collation, has_modifier=False)
 
 
 def _is_catalog_type(names: Sequence[str]) -> bool:

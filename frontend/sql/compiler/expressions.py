@@ -772,7 +772,10 @@ class Expressions:
     def _array(self, expression: logical.ArrayConstructor, scope: Scope) -> Binding:
         elements = ", ".join([self.code(element, scope) for element in expression.elements])
         if expression.type in (oids.INT2VECTOR, oids.OIDVECTOR):
-            return Binding(f"{self.module.bind(values.checked_vector, 'checked_vector')}([{elements}])", False)
+            name = "oidvector" if expression.type == oids.OIDVECTOR else "int2vector"
+            return Binding(
+                f"{self.module.bind(values.checked_vector, 'checked_vector')}([{elements}], {name!r})", False
+            )
         if expression.nested:
             return Binding(f"{self.module.bind(values.joined_arrays, 'joined_arrays')}([{elements}])", False)
         return Binding(f"[{elements}]", False)

@@ -112,10 +112,10 @@ def _shape(array: Any) -> tuple[int, ...]:
     return (len(array), *(_shape(array[0]) if array and isinstance(array[0], list) else ()))
 
 
-def checked_vector(elements: list[Any]) -> list[Any]:
-    """Return the elements of an int2vector or oidvector. Raise 42804 if one is NULL or an array."""
-    if not all(isinstance(each, int) for each in elements):
-        raise SqlError("42804", "array is not a valid int2vector or oidvector")
+def checked_vector(elements: list[Any], type_name: str) -> list[Any]:
+    """Return the elements of an int2vector or oidvector. Raise 42804 if there are none, or one is NULL or an array."""
+    if not elements or not all(isinstance(each, int) for each in elements):
+        raise SqlError("42804", f"array is not a valid {type_name}")
     return elements
 
 

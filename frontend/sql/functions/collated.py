@@ -28,10 +28,10 @@ from frontend.builtin.registry import (
 from frontend.errors import SqlError
 from frontend.sql.functions import comparison_operators, hashing
 from frontend.sql.functions.aggregation.aggregates import KeyedExtreme
-from frontend.sql.functions.text.regular_expressions import Flags
 from frontend.types.arrays import flatten
 from frontend.types.character_types import CharacterType, character_type, is_c
 from frontend.types.collators import INDETERMINATE, Collator
+from frontend.types.regular_expressions import Flags
 from frontend.types.trigrams import ascii_only
 
 # The functions of these modules are looked up below.

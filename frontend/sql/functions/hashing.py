@@ -84,6 +84,11 @@ def _fold_bigint(value: int) -> int:
     return (value & _MASK) ^ (high if value >= 0 else ~high & _MASK)
 
 
+def hash_bytes(data: bytes) -> int:
+    """Return PostgreSQL's 32-bit hash of a byte string, as a signed number."""
+    return _int4(_hash(data)[1])
+
+
 @scalar("hashmacaddrextended(macaddr,int8)", "hashmacaddr8extended(macaddr8,int8)")
 def hash_bytes_extended(data: bytes, seed: int) -> int:
     """Return PostgreSQL's 64-bit hash of a byte string, as a signed number."""

@@ -26,6 +26,7 @@ from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.types import oids
+from frontend.types.arrays import AnyArray
 from frontend.types.casts import is_binary_coercible, is_preferred
 from frontend.types.registry import is_known_type, like_built_in
 from storage.catalog.catalog import Catalog
@@ -55,6 +56,7 @@ from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.partitions import inherited_from, parents_of, partitions_of
 from storage.catalog.references import written_text
 from storage.catalog.type_oids import element_of, form_of, holds_labels
+from storage.encoding.rows import encode_value, table_decoder
 
 CLASS_OID = 1259
 CONSTRAINT_OID = 2606
@@ -249,13 +251,16 @@ def _attribute(relation: int, name: str, type_oid: int, number: int, typmod: int
 
 def _column_row(relation: int, column: Column, acl: list[str] | None, is_local: bool = True, parents: int = 0) -> Row:
     layout, dropped = layout_of(column.type), column.dropped
+    missing = None
+    if column.missing is not None and not dropped:
+        missing = AnyArray(table_decoder([column])(encode_value([])), column.type)
     return (
         relation, column.name, 0 if dropped else column.type, layout.length, column.number, -1, column.typmod,
         int(_is_array(column.type)), layout.by_value, layout.alignment, column.stored or layout.storage,
-        column.compressed, column.not_null, column.default is not None, column.missing is not None and not dropped,
+        column.compressed, column.not_null, column.default is not None, missing is not None,
         column.identity, "s" if column.generated else "", dropped, is_local, parents,
         0 if dropped else column.statistics_target, column.collation, acl,
-        [f"{option}={value}" for option, value in column.options.items()] if column.options else None, None, None,
+        [f"{option}={value}" for option, value in column.options.items()] if column.options else None, None, missing,
     )  # fmt: skip
 
 

@@ -10,6 +10,7 @@ from functools import cache
 from frontend.builtin import catalog_rows
 from frontend.builtin.procs import procs_by_name
 from frontend.evaluation.context import Context
+from frontend.sql.binder.types import Types
 from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
@@ -40,13 +41,13 @@ def _pg_type(context: Context, objects: Objects) -> Iterator[Row]:
     for item in objects:
         if isinstance(item, Table | View) and item.type:
             yield _composite_row(item, item.type, item.oid, item.array_type, None)
-            yield _array_row(item, item.array_type, item.type, "d")
+            yield _array_row(context.catalog, item, item.array_type, item.type, "d")
         elif isinstance(item, UserType):
             row = _user_row(context.catalog, item)
             yield row
             if array_of(item.oid):
                 alignment = "d" if row[_ALIGNMENT] == "d" else "i"
-                yield _array_row(item, array_of(item.oid), item.oid, alignment, row[_DELIMITER])
+                yield _array_row(context.catalog, item, array_of(item.oid), item.oid, alignment, row[_DELIMITER])
 
 
 _DELIMITER, _OUTPUT, _SEND, _ALIGNMENT = 10, 16, 18, 22
@@ -88,7 +89,9 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
     if base is None:
         source = _builtin_types()[item.type]
     else:
-        source = _user_row(catalog, base) if base.oid == item.type else _array_row(base, item.type, base.oid, "i")
+        source = (
+            _user_row(catalog, base) if base.oid == item.type else _array_row(catalog, base, item.type, base.oid, "i")
+        )
     return (
         item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[_DELIMITER],
         0, 0, 0, array_of(item.oid), _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND],
@@ -97,10 +100,13 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
     )  # fmt: skip
 
 
-def _array_row(item: Table | View | UserType, oid: int, element: int, alignment: str, delimiter: str = ",") -> Row:
+def _array_row(
+    catalog: Catalog, item: Table | View | UserType, oid: int, element: int, alignment: str, delimiter: str = ","
+) -> Row:
+    name = Types(catalog).array_name(item.schema, item.name)
     collation = item.collation if isinstance(item, Domain) else 0
     return (
-        oid, array_type_name(item.name), item.schema, item.owner, -1, False, "b", "A", False, True, delimiter, 0,
+        oid, name, item.schema, item.owner, -1, False, "b", "A", False, True, delimiter, 0,
         _function("array_subscript_handler"), element, 0, *_conversions("array"), 0, 0, _function("array_typanalyze"),
         alignment, "x", False, 0, -1, 0, collation, None, None, None,
     )  # fmt: skip
@@ -120,8 +126,3 @@ def _pg_enum(context: Context) -> Iterator[Row]:
         if isinstance(item, EnumType):
             for label in item.labels:
                 yield (label.oid, item.oid, label.order, label.name)
-
-
-def array_type_name(name: str) -> str:
-    """Return the name of a type's array type."""
-    return "_" + name.encode()[:62].decode(errors="ignore")

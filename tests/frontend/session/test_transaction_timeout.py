@@ -62,3 +62,11 @@ def test_the_clock_starts_anew_for_each_transaction(boreal: Server) -> None:
             began = time.monotonic()
             connection.execute("BEGIN").execute("SELECT pg_sleep(50)")
         assert 0.99 < time.monotonic() - began < 50
+
+
+def test_a_failed_block_has_no_time_limit(boreal: Server) -> None:
+    with psycopg.connect(boreal.dsn, autocommit=True, options="-c transaction_timeout=1s") as connection:
+        with pytest.raises(psycopg.errors.DivisionByZero):
+            connection.execute("BEGIN; SELECT 1 / 0")
+        time.sleep(1.1)
+        connection.execute("ROLLBACK")

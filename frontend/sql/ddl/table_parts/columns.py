@@ -38,12 +38,14 @@ class DefinedColumn(NamedTuple):
     Attributes:
         default: The DEFAULT or GENERATED expression. It is bound later, when all columns of the table are known.
         constraints: Table-level constraints. For kinds that take a column list, `columns` is set to this column.
+        copies_storage: LIKE has chosen the column's storage, even if that is the default of its type.
     """
 
     column: Column
     sequence: Sequence | None
     default: ast.Expression | None
     constraints: list[ast.Constraint]
+    copies_storage: bool = False
 
 
 def column_type(

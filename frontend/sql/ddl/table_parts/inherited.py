@@ -181,7 +181,14 @@ def _inherit_index(
     if owner is not None:
         columns = tuple([part.number for part in copy.key])
         own = replace(
-            owner, oid=copy.constraint, name=copy.name, columns=columns, index=copy.oid, comment=None, parent=owner.oid
+            owner,
+            oid=copy.constraint,
+            name=copy.name,
+            columns=columns,
+            index=copy.oid,
+            comment=None,
+            parent=owner.oid,
+            no_inherit=False,
         )
         yield from constraints.install_key(environment, child, copy, own, fresh)
     else:
@@ -196,7 +203,9 @@ def _link(environment: DdlEnvironment, index: Index, found: Index) -> None:
     child = environment.draft.catalog.table(found.table)
     environment.draft.put(replace(found, parent=index.oid))
     if index.constraint and (owner := _owner(child, found)) is not None:
-        environment.draft.put(constraints.with_replaced(child, replace(owner, parent=index.constraint)))
+        environment.draft.put(
+            constraints.with_replaced(child, replace(owner, parent=index.constraint, no_inherit=True))
+        )
 
 
 def attach_index(environment: DdlEnvironment, index: Index, found: Relation) -> None:
@@ -265,6 +274,7 @@ def constraint_copy(parent: Table, constraint: Constraint, child: Table) -> Cons
         comment=None,
         parent=constraint.oid if child.parent else 0,
         is_local=bool(child.parent),
+        no_inherit=False,
     )
 
 
@@ -279,7 +289,8 @@ def _inherit_constraint(
         return
     found = _equivalent_constraint(draft.catalog, child, wanted)
     if found is not None:
-        draft.put(constraints.with_replaced(child, replace(found, parent=constraint.oid)))
+        no_inherit = found.kind == "f" and child.partition_key is None  # An attached key keeps its connoinherit.
+        draft.put(constraints.with_replaced(child, replace(found, parent=constraint.oid, no_inherit=no_inherit)))
         return
     name = wanted.name
     if any(each.name == name for each in child.constraints):
@@ -301,7 +312,13 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
     for found in child.constraints:
         if wanted.kind == "f":
             same = replace(
-                found, oid=wanted.oid, name=wanted.name, index=wanted.index, comment=None, parent=wanted.parent
+                found,
+                oid=wanted.oid,
+                name=wanted.name,
+                index=wanted.index,
+                comment=None,
+                parent=wanted.parent,
+                no_inherit=False,
             )
             if not found.parent and same == wanted:
                 return found

@@ -104,6 +104,8 @@ def merged_columns(
             else:
                 detail = "User-specified column moved to the position of the inherited column."
                 notice("00000", f'moving and merging column "{column.name}" with inherited definition', detail=detail)
+            if defined.copies_storage:
+                column = replace(column, stored=column.stored or layout_of(column.type).storage)
             column = _merged(environment, earlier.column, column, is_inherited=False)
             inherited.check_generation(earlier.column, defined)
             if defined.default is not None or defined.column.default is not None or column.identity:

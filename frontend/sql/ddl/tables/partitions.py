@@ -183,6 +183,10 @@ def _attach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
                 detail="The new partition may contain only the columns present in parent.",
             )
     inherited.require_columns_and_checks(catalog, parent, child)
+    for key in parent.constraints:
+        if key.foreign_table == child.oid:
+            reason = f'it is referenced by foreign key "{key.name}"'
+            raise SqlError("0A000", f'cannot attach table "{child.name}" as a partition because {reason}')
     assert action.bound is not None
     yield from attach(environment, oid, child.oid, action.bound, fresh=False)
 

@@ -256,7 +256,7 @@ def _like_columns(
                 cycle=old.cycle,
             )
             new = msgspec.structs.replace(new, identity=column.identity, sequence=sequence.oid)
-        copied.append(DefinedColumn(stored_copy(environment, new), sequence, None, []))
+        copied.append(DefinedColumn(stored_copy(environment, new), sequence, None, [], "storage" in node.including))
         number += 1
     return source, copied, mapping
 

@@ -18,9 +18,9 @@ from frontend.sql.functions.aggregation.aggregates import KeyedExtreme
 from frontend.sql.functions.comparison_operators import three_way
 from frontend.sql.functions.hashing import hash_text, hash_text_extended
 from frontend.sql.functions.text import pattern_matching, strings
-from frontend.sql.functions.text.regular_expressions import DEFAULT_FLAGS, Flags
 from frontend.types.character_types import ASCII, CharacterType
 from frontend.types.network import full_text
+from frontend.types.regular_expressions import DEFAULT_FLAGS, Flags
 from storage.encoding.ascii_case import lower_ascii
 
 _NAMES = {"lower_ascii": lower_ascii}

@@ -193,8 +193,8 @@ def _compared(compare: Callable[[Any, Any], Any], one: bytes, other: bytes) -> A
     """Compare in the order of keys. Raise 0A000 where PostgreSQL's order, which is not transitive, disagrees."""
     keys = encode_cube(one), encode_cube(other)
     result = compare(*keys)
-    if compare not in (operator.eq, operator.ne) and result != compare(_postgresql_order(one, other), 0):
-        raise unsupported("ordering cubes with NaN or with different numbers of dimensions")
+    if result != compare(_postgresql_order(one, other), 0):
+        raise unsupported("comparing cubes with NaN, or ordering those with different numbers of dimensions")
     return result
 
 

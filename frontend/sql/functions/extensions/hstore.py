@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import struct
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -10,7 +11,7 @@ from frontend.builtin.registry import HSTORE_ASSIGNMENT, scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.functions.comparison_operators import three_way
-from frontend.sql.functions.hashing import hash_text, hash_text_extended
+from frontend.sql.functions.hashing import hash_bytes, hash_bytes_extended
 from frontend.sql.functions.json.json_construction import field_names, json_string
 from frontend.sql.functions.json.json_records import columns_of_row_type, in_domain, record_of
 from frontend.sql.functions.record_columns import checked_field, field_from_text
@@ -252,5 +253,17 @@ scalar("hstore.hstore_le(hstore,hstore)")(lambda one, other: order_key(one) <= o
 scalar("hstore.hstore_gt(hstore,hstore)")(lambda one, other: order_key(one) > order_key(other))
 scalar("hstore.hstore_ge(hstore,hstore)")(lambda one, other: order_key(one) >= order_key(other))
 scalar("hstore.hstore_cmp(hstore,hstore)")(lambda one, other: three_way(order_key(one), order_key(other)))
-scalar("hstore.hstore_hash(hstore)")(hash_text)
-scalar("hstore.hstore_hash_extended(hstore,int8)")(hash_text_extended)
+
+
+def _hashed_bytes(value: str) -> bytes:
+    """Return PostgreSQL's stored form: the number of pairs, the end offset and flags of each text, and the texts."""
+    pairs = members(value)
+    words, data = [1 << 31 | len(pairs)], bytearray()
+    for place, text in enumerate([text for pair in pairs.items() for text in pair]):
+        data += (text or "").encode()
+        words.append((place == 0) << 31 | (text is None) << 30 | len(data))
+    return struct.pack(f"<{len(words)}I", *words) + data
+
+
+scalar("hstore.hstore_hash(hstore)")(lambda value: hash_bytes(_hashed_bytes(value)))
+scalar("hstore.hstore_hash_extended(hstore,int8)")(lambda value, seed: hash_bytes_extended(_hashed_bytes(value), seed))

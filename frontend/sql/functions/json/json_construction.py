@@ -79,6 +79,8 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
         return _array_text(value, oids.RECORD, context, ",")  # An array of a table's row type.
     if isinstance(value, list) and is_array(oid):
         return _array_text(value, type_by_oid(oid).element, context, ",")
+    if oid == oids.ANYARRAY:
+        return f"[{','.join([to_json_text(item, value.element, context) for item in value])}]"
     if oid in VECTOR_ELEMENTS:
         return _array_text(value, VECTOR_ELEMENTS[oid], context, ",")
     if isinstance(value, tuple) and (isinstance(value, Record) or oid == oids.RECORD):

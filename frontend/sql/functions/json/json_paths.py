@@ -23,7 +23,6 @@ from frontend.evaluation.large_values import check_value_size
 from frontend.sql.functions.comparison_operators import OPERATORS, comparable_timestamp
 from frontend.sql.functions.dates.date_parsing import parse_exactly
 from frontend.sql.functions.numeric import numeric_operators
-from frontend.sql.functions.text.regular_expressions import Flags, compile_expression
 from frontend.types import oids
 from frontend.types.character_types import ASCII, CharacterType
 from frontend.types.datetime_types import timetz_key
@@ -32,6 +31,7 @@ from frontend.types.json_types import JsonNumber, dump_json, parse_json
 from frontend.types.jsonpath import LAST_LEVEL, PREDICATES, Node, json_number, parse_path
 from frontend.types.numeric import parse_numeric
 from frontend.types.registry import sql_name, type_by_oid
+from frontend.types.regular_expressions import Flags, compile_expression
 from frontend.types.zones import MICROSECONDS_PER_SECOND
 
 _ARITHMETIC = {

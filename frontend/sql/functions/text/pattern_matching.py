@@ -19,8 +19,8 @@ from itertools import islice
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import joined, text_cache
-from frontend.sql.functions.text.regex_engine import Expression, Match
-from frontend.sql.functions.text.regular_expressions import DEFAULT_FLAGS, Flags, apply_options, compile_expression
+from frontend.types.regex_engine import Expression, Match
+from frontend.types.regular_expressions import DEFAULT_FLAGS, Flags, apply_options, compile_expression
 from storage.encoding.ascii_case import lower_ascii
 
 Matcher = Callable[[str], bool]

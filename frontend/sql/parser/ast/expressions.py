@@ -251,11 +251,16 @@ class Case(Expression):
 
 
 class Cast(Expression):
-    """CAST(operand AS type), operand::type, and `type 'string'` when `literal` is set (date '2020-01-01')."""
+    """CAST(operand AS type), operand::type, and `type 'string'` when `literal` is set (date '2020-01-01').
+
+    Attributes:
+        parameter: The number of the parameter to which EXECUTE assigns the operand, or 0 for a written cast.
+    """
 
     operand: Expression
     type: TypeName
     literal: bool = False
+    parameter: int = 0
 
 
 class Collate(Expression):

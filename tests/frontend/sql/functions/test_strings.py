@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from frontend.sql.functions.text.regular_expressions import compile_expression
+from frontend.types.regular_expressions import compile_expression
 from tests.frontend.sql.functions.comparison import Argument, check, connect, ours, theirs
 from tests.oracle import Oracle
 from tests.soak import examples

@@ -25,10 +25,10 @@ from functools import lru_cache, partial
 
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import text_cache
-from frontend.sql.functions.text.regex_engine import END, UNBOUNDED_WAYS, WAYS_MAX, Expression, linear, python_source
-from frontend.sql.functions.text.regex_rules import Term, loosened, repetition, sequence
 from frontend.types.character_types import ASCII, NAMED, CharacterType, Ranges
 from frontend.types.integers import saturating_int
+from frontend.types.regex_engine import END, UNBOUNDED_WAYS, WAYS_MAX, Expression, linear, python_source
+from frontend.types.regex_rules import Term, loosened, repetition, sequence
 
 REPEAT_MAX = 255
 _WORD_BEGINS = "(?<![a-zA-Z0-9_])(?=[a-zA-Z0-9_])"

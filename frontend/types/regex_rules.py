@@ -238,6 +238,18 @@ def ends(term: Term, text: str, begin: int, limit: int) -> Iterator[int]:
     return found if term.prefers == "short" else reversed(list(found))
 
 
+def skips_end(term: Term, text: str, start: int) -> bool:
+    """Check whether PostgreSQL misses an empty match at the end of the text, if there is no match before it.
+
+    When a back reference fails, it resumes after the earliest end of a candidate, but only if a character is left.
+    """
+    earliest = len(text)
+    for begin in range(start, len(text)):
+        limit = earliest if begin <= earliest else len(text)
+        earliest = next(_reach(term, text, begin, limit), limit)
+    return earliest == len(text) - 1
+
+
 def divide(term: Term, text: str, begin: int, end: int, spans: list[Span]) -> bool:
     """Set the spans of a term's groups, which are indexed by group number. `end` must be one of its `ends`.
 

@@ -29,7 +29,7 @@ from re2 import _re2
 
 from frontend.errors import unsupported
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly
-from frontend.sql.functions.text.regex_rules import UNMATCHED, Term, divide, ends
+from frontend.types.regex_rules import UNMATCHED, Term, divide, ends, skips_end
 
 UNBOUNDED_WAYS = 1000
 """The weight of an unbounded repetition in `Node.ways`."""
@@ -253,8 +253,11 @@ class Expression:
     def _preferred_match(self, text: str, start: int) -> Match | None:
         if (term := self._term) is None:
             return self._search(text, start)
+        first = start
         while start <= len(text) and (found := self._search(text, start)) is not None:
             begin = found.start()
+            if term.refers_back and begin == len(text) and skips_end(term, text, first):
+                break
             for end in ends(term, text, begin, len(text)):
                 spans = [(begin, end), *[UNMATCHED] * self.groups]
                 if not term.refers_back:
