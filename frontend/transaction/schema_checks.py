@@ -4,7 +4,7 @@
     a lock that blocks writers, and has read the table   write to the table: the rows' key range is checked
     SHARE UPDATE EXCLUSIVE or a stronger lock            DDL statement that has locked the table
     a weaker lock                                        DDL statement that has locked it in ACCESS EXCLUSIVE mode
-    written to the table                                 LOCK TABLE that blocks writers, if its holder has written too
+    written to the table                                 LOCK TABLE that blocks writers
     written with a plan for the table                    DDL statement that has changed it and blocks writers
     resolved a name in a fixed snapshot                  DDL statement that has given that name another meaning
 

@@ -17,6 +17,7 @@ from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import atoi
 from frontend.types.interface import TypeBehavior, malformed_binary
+from storage.catalog.objects import FIRST_USER_OID
 
 DIMENSIONS_MAX = 6
 ELEMENTS_MAX = 134_217_727
@@ -349,7 +350,7 @@ def receive_array(
         raise SqlError("54000", f"number of array dimensions ({count}) exceeds the maximum allowed ({DIMENSIONS_MAX})")
     if flags not in (0, 1):
         raise malformed_binary("invalid array flags")
-    if sent_oid != element_oid:
+    if are_distinct_built_ins(sent_oid, element_oid):
         raise SqlError("42804", f"binary data has array element type {sent_oid} instead of expected {element_oid}")
     position = 12
     shape: list[int] = []
@@ -420,3 +421,8 @@ def vector_key(value: list[Any]) -> tuple[int, tuple[Any, ...]]:
 
 
 VECTOR_ELEMENTS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
+
+
+def are_distinct_built_ins(sent_oid: int, expected_oid: int) -> bool:
+    """Check for a wrong type OID in binary input. As in PostgreSQL, OIDs that vary between servers are not compared."""
+    return sent_oid != expected_oid and max(sent_oid, expected_oid) < FIRST_USER_OID

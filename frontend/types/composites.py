@@ -8,6 +8,7 @@ from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.types.arrays import are_distinct_built_ins
 from frontend.types.interface import TypeBehavior, malformed_binary
 from frontend.types.ranges import read_field
 from storage.catalog.objects import Column
@@ -77,7 +78,7 @@ def composite_behavior(
                 raise malformed_binary("insufficient data left in message")
             sent, size = struct.unpack_from(">Ii", data, place)
             place += 8
-            if sent != attribute.type:
+            if are_distinct_built_ins(sent, attribute.type):
                 raise SqlError(
                     "42804",
                     f"binary data has type {sent} instead of expected {attribute.type} in record column {number}",

@@ -92,6 +92,9 @@ def test_asyncpg(made: psycopg.Connection[tuple[object, ...]], boreal: Server) -
             assert dict(row["lives"]) == {"street": "Mill Ln", "number": 3, "felt": "ok", "cost": Decimal("2.00")}
             with pytest.raises(asyncpg.exceptions.CheckViolationError):
                 await connection.execute("SELECT $1::positive", -1)
+            assert await connection.fetchval("SELECT $1::positive[]", [1]) == [1]  # It sends the base type's OID.
+            with pytest.raises(asyncpg.exceptions.CheckViolationError):
+                await connection.execute("SELECT $1::positive[]", [-1])
         finally:
             await connection.close()
 

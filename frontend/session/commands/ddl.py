@@ -19,7 +19,7 @@ from frontend.offload.tasks import TICK, Signal, is_sleep
 from frontend.services.index_derivation import derive_index
 from frontend.session.commands.transactions import require_outside_block
 from frontend.session.state.client import clients_of
-from frontend.session.state.table_locks import announce_locks, checks_below, checks_of, take_locks
+from frontend.session.state.table_locks import checks_below, checks_of, take_locks
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
@@ -294,7 +294,6 @@ def execute_ddl(
     if block.statement.refuses_ddl or is_checking_domain():
         raise unsupported("DDL in a function that a domain or another DDL statement calls")
     checks_of(block)
-    announce_locks(block.current())
     has_query = isinstance(statement, ast.CreateTable) and statement.query is not None
     block.statement.refuses_ddl = not (has_query or isinstance(statement, _RUN_QUERIES))
     steps = (_run_strictly if client.services.options.profile.is_strict else run_statement)(environment, statement)

@@ -105,7 +105,7 @@ def lock_tables(
     checks, locks = table_locks.checks_of(block), table_locks.take_locks(block, current(), mode, is_ddl=False)
     checks.read.update([lock.storage for lock in locks if lock.storage])  # The client has asked to exclude writers.
     checks.add_locks(transaction, locks)
-    if transaction.must_propose and not transaction.read_only:
+    if not transaction.read_only:
         table_locks.announce_locks(transaction)
 
 

@@ -107,7 +107,7 @@ def not_available(name: str) -> SqlError:
 
 
 def announce_locks(transaction: Transaction) -> None:
-    """Make the commit of a transaction that writes show which tables it has closed to writers with LOCK TABLE.
+    """Make the commit of a transaction show which tables it has closed to writers with LOCK TABLE.
 
     The lock on the relation fails the writers that could not be blocked. The other is for `has_missed_lock_holder`.
     """
@@ -139,8 +139,6 @@ def note_plan(context: SessionContext, transaction: Transaction, planned: Planne
     checks, footprint = transaction.schema_checks, planned.footprint or planned.find_footprint(context.catalog)
     assert checks is not None
     checks.add_reads(transaction, footprint.read)
-    if planned.changes_shared and checks:
-        announce_locks(transaction)
     if not transaction.is_read_committed:
         transaction.depend(planned.relations)
         transaction.dependencies.update(footprint.parts)

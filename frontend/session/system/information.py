@@ -54,7 +54,7 @@ from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.types.streamed_size import row_limit_bytes
 from journal.log.lookup import author_of, positions_between, some_records
-from storage.catalog.objects import Table, is_temporary
+from storage.catalog.objects import Sequence, Table, is_temporary
 from storage.encoding import keys
 from storage.encoding.messages import StoredMessage, StoredNotification
 from storage.mvcc.logical_sizes import Sizes, known
@@ -67,7 +67,6 @@ if TYPE_CHECKING:
     from journal.log.event_log import LocatedRecord, RecordBoundary
     from journal.log.lookup import ReadableLog
     from storage.catalog.catalog import Catalog
-    from storage.catalog.objects import Sequence
     from storage.ranges.reports import Overview
 
 CHANNEL_BYTES_MAX = 64
@@ -631,11 +630,13 @@ class SessionInformation:
                 position: tuple[int, bool] = worker_side.ask("system", "sequence_position", sequence)
                 return position
             return self._client.context.sequences.state(sequence).position[:2]
+        transaction = self._client.block.transaction
+        if transaction is None or sequence.oid not in transaction.catalog_changes:  # Sequences ignore snapshots.
+            newest = self._client.block.newest_catalog.objects.get(sequence.oid)
+            sequence = newest if isinstance(newest, Sequence) and not self._client.block.is_historical else sequence
         return self._client.services.sequences.position(sequence)[:2]
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
         """Return the last value that any session may have received, or None if the sequence is unused."""
-        if is_temporary(sequence.oid) or self._client.block.modes.is_rollback_only:
-            last, is_called = self.sequence_position(sequence)
-            return last if is_called else None
-        return self._client.services.sequences.last_value(sequence)
+        last, is_called = self.sequence_position(sequence)
+        return last if is_called else None

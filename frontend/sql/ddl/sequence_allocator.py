@@ -641,11 +641,6 @@ class SequenceAllocator:
         """Return the sequence's last_value and is_called."""
         return self.peek(definition).position
 
-    def last_value(self, definition: Sequence) -> int | None:
-        """Return the last value issued (pg_sequences.last_value), or None if there is none yet."""
-        last, is_called, _ = self.position(definition)
-        return last if is_called else None
-
     def release_unused(self, done: Callable[[], None]) -> None:
         """Release this node's unused values when it drains, and call `done` when finished.
 

@@ -342,7 +342,8 @@ class TestSession:
         return self.node.sequences.position(sequence)[:2]
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
-        return self.node.sequences.last_value(sequence)
+        last, is_called = self.sequence_position(sequence)
+        return last if is_called else None
 
 
 class SessionContext(FakeContext):

@@ -178,7 +178,7 @@ def test_reading_with_an_old_definition_does_not_apply_it(session: TestSession) 
     session.execute("alter sequence s increment 10")
     assert values(session, 1) == [1]
     state = session.node.sequences.state(*session.catalog.all_of(Sequence))  # as held by a waiting nextval
-    assert session.node.sequences.last_value(old) == 1
+    assert session.node.sequences.position(old)[:2] == (1, True)
     assert state.next_value(session) == 11
 
 

@@ -334,6 +334,7 @@ def test_ddl_that_keeps_the_values_of_a_sequence_does_not_block_its_use(
         "INSERT INTO p SELECT generate_series(10, 30000)",
         "INSERT INTO p VALUES (7); SAVEPOINT s; INSERT INTO p VALUES (8); ROLLBACK TO s",
         "CREATE FUNCTION f() RETURNS int RETURN 1",
+        "SELECT setval('s', count(*) + 1) FROM loose",
     ],
 )
 @pytest.mark.parametrize("mode", ["SHARE UPDATE EXCLUSIVE", "SHARE", "ACCESS EXCLUSIVE"])
@@ -363,3 +364,10 @@ def test_rollback_undoes_the_use_of_an_altered_sequence(sessions: Sessions, orac
             ["", "ROLLBACK", "ROLLBACK TO a", "ROLLBACK TO b"],
         ):
             assert following(sessions[0], *case) == following(postgresql, *case), case
+
+
+def test_an_old_snapshot_reads_the_current_position_of_an_altered_sequence(sessions: Sessions) -> None:
+    reader, changer = sessions
+    reader.execute(f"{RR}; SELECT nextval('s')")
+    changer.execute("ALTER SEQUENCE s RESTART 100; SELECT nextval('s')")
+    assert reader.execute("SELECT last_value, pg_sequence_last_value('s') FROM s").fetchall() == [(100, 100)]
