@@ -145,10 +145,10 @@ class Driver:
         self._members.on_timer()
         self._queue.on_timer(horizon)
         self._reads.clock_watch.on_timer()
+        self._reads.on_timer()
         is_alone = self._membership.is_alone
         if not is_alone:
             self._forwarder.expire(horizon)
-            self._reads.on_timer()
             self._transfer.on_timer()
         if self._keeper.due:
             self._keeper.begin()

@@ -93,6 +93,8 @@ class Reads:
         """
         if not self._lifetime.running:
             callback(Verdict(Outcome.NOT_LEADER, reason="this node is stopping"))
+        elif self._membership.is_alone and self._lifetime.ready.done() and not self._applier.is_suspended:
+            callback(None)  # It acknowledges only what it has applied, and its applier wakes no waiting reads.
         else:
             if for_client:
                 self._applier.mark_active()

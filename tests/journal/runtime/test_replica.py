@@ -71,6 +71,18 @@ def test_commit_conflict_and_order_of_callbacks() -> None:
     run(work())
 
 
+def test_the_only_member_answers_a_barrier_while_it_delivers_verdicts() -> None:
+    async def work() -> None:
+        replica, _ = await started(simulated(SimulatedDisk()))
+        answers: list[Verdict | None] = []
+        replica.propose(put(1, 0, b"a"), lambda _: replica.reads.barrier(answers.append))
+        await asyncio.sleep(0.1)
+        assert answers == [None]
+        await replica.stop()
+
+    run(work())
+
+
 def test_nothing_commits_at_or_below_a_closed_timestamp() -> None:
     """Sample the closed timestamp in every event loop iteration while small and large proposals commit."""
 
