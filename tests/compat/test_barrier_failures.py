@@ -148,6 +148,9 @@ TENANT = "current_setting('app.tenant')::int"
 TENANT_CONDITIONS = (
     f"tenant = {TENANT}",
     "tenant = tenant()",
+    f"tenant IS NOT DISTINCT FROM {TENANT}",
+    f"(tenant = {TENANT}) IS NOT FALSE",
+    f"(tenant, 0) <= ({TENANT}, pin)",
     f"tenant IS NULL OR tenant IN (0, {TENANT})",
     f"tenant = ANY (ARRAY[{TENANT}])",
     f"EXISTS (SELECT FROM members WHERE a = tenant AND b = {TENANT})",

@@ -30,17 +30,27 @@ def _fixed_operands(node: object) -> Iterator[logical.Expression]:
         below = [getattr(node, "condition", None), *walk.inputs_of(node)]
     elif isinstance(node, walk.SUBQUERIES):
         below = [node.plan]
-    elif isinstance(node, logical.BooleanOperation | logical.Not):
+    elif isinstance(node, logical.BooleanOperation | logical.Not | logical.BooleanTest):
         below = [*walk.expressions_of(node)]
-    elif isinstance(node, logical.InList | logical.Quantified) or (isinstance(node, logical.Call) and node.operator):
-        operands = [*walk.expressions_of(node)] if walk.free_columns(node) else []
+    elif (operands := _compared(node)) and walk.free_columns(node):
         below = [each for each in operands if isinstance(each, walk.SUBQUERIES)]
         for each in operands:
             is_fixed = not walk.contains(each, (logical.ColumnRef, logical.Plan)) and not walk.is_volatile(each)
-            if is_fixed and each is not getattr(node, "comparison", None) and any(map(_may_reject, walk.walk(each))):
+            if is_fixed and any(map(_may_reject, walk.walk(each))):
                 yield each
     for part in below:
         yield from _fixed_operands(part)
+
+
+def _compared(node: object) -> list[logical.Expression]:
+    """Return the operands of a comparison or another operator. Of two rows, only the first fields are always used."""
+    if isinstance(node, logical.DistinctTest):
+        return [node.left, node.right]
+    if isinstance(node, logical.RowComparison):
+        return [node.left[0], node.right[0]]
+    if isinstance(node, logical.InList | logical.Quantified):
+        return [each for each in walk.expressions_of(node) if each is not node.comparison]
+    return [*node.arguments] if isinstance(node, logical.Call) and node.operator else []
 
 
 def _may_reject(node: object) -> bool:
