@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
+from frontend.services.node_leases import LeaseLost
 from frontend.sql.ddl.maintenance.sampler import REMOTE_SAMPLE_ROWS, Sampler
 from frontend.sql.planner.auto_statistics import published_key
 from frontend.sql.planner.sampling import Analysis
@@ -135,7 +136,7 @@ class AutoAnalyze:
             self._run_in_background(self._step)
             return
         self._work = None
-        if isinstance(error, waiting.ReadFailed):
+        if isinstance(error, waiting.ReadFailed | LeaseLost):  # A stopping gateway has released its lease.
             logger.info("automatic ANALYZE will be tried again: %s", error)
         elif error is not None:
             raise error
